@@ -217,7 +217,7 @@ def read_arguments() -> argparse.Namespace:
         "--loads",
         metavar="NAME,...",
         help="; ".join(f"for {name}, among {', '.join(each.loads)}" for name, each in MEASURES.items() if each.loads)
-        + " (default: all but limit; for embedded the first three)",
+        + " (default: all but limit and routes; for embedded the first three)",
     )
     parser.add_argument(
         "--callers",

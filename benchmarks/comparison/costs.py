@@ -15,7 +15,7 @@ import attrs
 from .delays import NO_DELAYS, Delays
 from .interleaving import Plan, Results, Turn, one_round, warm_up
 from .outside import python_client
-from .sqlite import with_database
+from .sqlite import with_clients, with_database
 from .systems import EXTRA_SECONDS, System
 from .tables import Row, at_least, at_most, side_by_side
 from .writes import measure_request
@@ -76,11 +76,6 @@ async def measure(plan: Plan, results: Results) -> None:
             await one_round(of_load, number, results, partial(load.measure_turn, of_load))
 
 
-def _with_clients(system: System) -> System:
-    system = with_database(system)
-    return attrs.evolve(system, program=(*system.program, "--max-clients=4"))
-
-
 async def _measure_client(plan: Plan, turn: Turn) -> None:
     async with python_client(
         turn, "sqlite_client.py", loop="trio", directory=plan.directory, command_bytes=plan.command_bytes
@@ -135,7 +130,7 @@ async def _measure_request(
 
 
 LOADS = {
-    "client": Load(_measure_client, CLOUD_DISK, _with_clients),
+    "client": Load(_measure_client, CLOUD_DISK, lambda system: with_clients(with_database(system))),
     "session": Load(_measure_session, NO_DELAYS, with_database),
     "reads": Load(_measure_reads, ZONES),
     "writes": Load(_measure_writes, REGIONS),

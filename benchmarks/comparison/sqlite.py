@@ -16,25 +16,34 @@
 Only ``sqlite_node.py`` answers::
 
     {"do": "features"}                  {"quick": …}: whether its version of trio_raft has quick queries
+    {"do": "call", …, "steps": 9999}    as for ``insert``, with a command that first runs so many steps of Python
 """
 
 import itertools
 import statistics
 import sys
+import timeit
 from collections.abc import Sequence
 from functools import partial
 
 import attrs
 
+from node_program import compute
+
 from . import sqlite_size
 from .children import Answer
 from .interleaving import Plan, Results, Turn, one_round
+from .outside import Outside, python_client
 from .store import LEAST_OF_BASELINE, callers_in_words
 from .systems import BASELINE, EXTRA_SECONDS, PEERS, PROGRAMS, SUBJECT, System
 from .tables import Row, at_least, by_round, side_by_side, yes_or_no
 from .writes import measure_request
 
 LOADS = ("inserts", "reads", "long-query", "size")
+ROUTES = "routes"
+"""A further load, which runs only if it is named: a small and a slow command, by each way to the leader."""
+SLOW_SECONDS = 0.003
+"""How long the slow command runs Python."""
 
 COLUMNS = {
     "what": "{}",
@@ -88,13 +97,22 @@ def with_database(system: System) -> System:
     return ITEMS if system == SUBJECT else system
 
 
+def with_clients(system: System) -> System:
+    """Let the members of ``sqlite_node.py`` serve clients."""
+    return attrs.evolve(system, program=(*system.program, "--max-clients=4"))
+
+
 async def measure(plan: Plan, results: Results) -> None:
     """Make one row for each round, system and figure."""
     loads = plan.loads or LOADS
     without_baseline = attrs.evolve(plan, systems=[system for system in plan.systems if system.name != BASELINE])
+    serving = attrs.evolve(plan, systems=[with_clients(system) for system in plan.systems if system != DQLITE])
+    slow_steps = _steps_in(SLOW_SECONDS)
     for number in range(plan.rounds):
         if "inserts" in loads or "reads" in loads:
             await one_round(plan, number, results, partial(_measure_rates, plan, loads))
+        if ROUTES in loads:
+            await one_round(serving, number, results, partial(_measure_routes, plan, slow_steps))
         if "long-query" in loads:
             await one_round(without_baseline, number, results, partial(_measure_long_query, plan))
         if "size" in loads and ITEMS in plan.systems:
@@ -152,6 +170,35 @@ async def _measure_rate(
     turn.report(f"{_rate_in_words(do, callers, variant)}: {figures['writes_per_second']:,.0f}")
 
 
+def _steps_in(seconds: float) -> int:
+    """How many steps ``compute`` makes in this time. Found once, so that all systems get the same work."""
+    trial_steps = 10_000
+    fastest = min(timeit.repeat(partial(compute, trial_steps), number=1, repeat=20))
+    return round(trial_steps * seconds / fastest)
+
+
+async def _measure_routes(plan: Plan, slow_steps: int, turn: Turn) -> None:
+    """There is no client of a follower, because a busy client moves to the leader."""
+    size = plan.command_bytes
+    servers = turn.cluster.servers
+    follower = next(name for name in servers if name != turn.leader)
+    async with python_client(
+        turn, "sqlite_client.py", loop="trio", directory=plan.directory, command_bytes=size
+    ) as client:
+        routes = {
+            "on the leader": Outside(turn, servers[turn.leader], size),
+            "on a follower": Outside(turn, servers[follower], size),
+            "in a client": client,
+        }
+        for route, caller in routes.items():
+            call = partial(caller.measure_own, "call", call="compute and insert")
+            await call(steps=0, callers=4, seconds=plan.warm_up_seconds / 2)
+            for (do, steps), callers in itertools.product((("command", 0), ("slow command", slow_steps)), plan.callers):
+                figures = await call(steps=steps, callers=callers, seconds=plan.seconds)
+                turn.record({**figures, "kind": route}, do=do, callers=callers)
+                turn.report(f"{_rate_in_words(do, callers, route)}: {figures['writes_per_second']:,.0f}")
+
+
 async def _measure_long_query(plan: Plan, turn: Turn) -> None:
     await _prepare(plan, turn)
     trial_steps = round(TRIAL_STEPS_PER_SECOND * plan.seconds)
@@ -175,6 +222,8 @@ def summarise(rows: list[Row]) -> list[Row]:
     return [
         *_rates([row for row in rows if row.get("do") == "insert"]),
         *_rates([row for row in rows if row.get("do") == "read"]),
+        *_routes([row for row in rows if row.get("do") == "command"]),
+        *_routes([row for row in rows if row.get("do") == "slow command"]),
         *_long_query([row for row in rows if "what" in row and "mebibytes" not in row]),
         *sqlite_size.summarise([row for row in rows if "mebibytes" in row]),
     ]
@@ -199,6 +248,19 @@ def _rates(rows: Sequence[Row]) -> list[Row]:
             if before := _rates_with(kind, earlier):
                 table.append(at_least(LEAST_OF_BASELINE, row | {"beside": BASELINE} | side_by_side(rates, before)))
         table += _busy_failures(theirs, callers)
+    return table
+
+
+def _routes(rows: Sequence[Row]) -> list[Row]:
+    """Of one kind of command. These rates have no goal."""
+    table: list[Row] = []
+    for do, callers, route in dict.fromkeys((str(row["do"]), int(row["callers"] or 0), row["kind"]) for row in rows):
+        ours, before = (
+            by_round(rows, "writes_per_second", system=system, callers=callers, kind=route)
+            for system in (ITEMS.name, BASELINE)
+        )
+        what = _rate_in_words(do, callers, route)
+        table.append({"what": what, "beside": BASELINE if before else None, **side_by_side(ours, before)})
     return table
 
 

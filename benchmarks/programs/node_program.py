@@ -113,12 +113,12 @@ def busy_threads(count: int, answer: Answer) -> Iterator[None]:
     done = [0] * count
     is_over = threading.Event()
 
-    def compute(number: int) -> None:
+    def keep_busy(number: int) -> None:
         while not is_over.is_set():
-            sum(n * n for n in range(1000))
+            compute(1000)
             done[number] += 1
 
-    threads = [threading.Thread(target=compute, args=(number,), daemon=True) for number in range(count)]
+    threads = [threading.Thread(target=keep_busy, args=(number,), daemon=True) for number in range(count)]
     for thread in threads:
         thread.start()
     began, done_before = time.perf_counter(), sum(done)
@@ -130,6 +130,11 @@ def busy_threads(count: int, answer: Answer) -> Iterator[None]:
         is_over.set()
         for thread in threads:
             thread.join()
+
+
+def compute(steps: int) -> int:
+    """Run Python for a time that is proportional to ``steps``."""
+    return sum(n * n for n in range(steps))
 
 
 def distinct_commands(command_bytes: int) -> list[bytes]:

@@ -22,6 +22,7 @@ from node_program import (
     Answer,
     Request,
     RequestFailed,
+    compute,
     given_settings,
     propose_in_loops,
     serve_plain_requests,
@@ -53,6 +54,12 @@ class Items(trio_raft.ReplicatedSQLite):
     @trio_raft.command
     def insert(self, value: bytes) -> None:
         """Add one row."""
+        self.db.execute("insert into items (value) values (?)", (value,))
+
+    @trio_raft.command
+    def compute_and_insert(self, steps: int, value: bytes) -> None:
+        """Add one row, after so many steps of Python."""
+        compute(steps)
         self.db.execute("insert into items (value) values (?)", (value,))
 
     @trio_raft.command
@@ -117,6 +124,10 @@ async def handle(node: ItemsNode, request: Request) -> Answer:
         case "insert" | "propose":
             load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
             return await propose_in_loops(lambda value: node.propose(Items.insert(value)), **load)
+        case "call":
+            load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
+            steps = request["steps"]
+            return await propose_in_loops(lambda value: node.propose(Items.compute_and_insert(steps, value)), **load)
         case "insert in session":
             load = {name: request[name] for name in ("callers", "seconds", "command_bytes")}
             async with node.session() as session:

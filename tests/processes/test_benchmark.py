@@ -213,6 +213,17 @@ async def test_sqlite(table):
 
 
 @pytest.mark.soak
+async def test_sqlite_routes(table):
+    """Each way to the leader has a rate for the small command and for the slow one."""
+    rows = await table("sqlite", "--loads=routes", "--callers=4")
+    routes = ["on the leader", "on a follower", "in a client"]
+    assert [row["what"] for row in rows] == [
+        f"{command}s/s, 4 callers, {route}" for command in ("command", "slow command") for route in routes
+    ]
+    assert all(row["ours"] > 0 for row in rows)
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize(("machine", "style"), [("sqlite", "trio"), ("sqlite", "plain"), ("class", "asyncio")])
 async def test_reads(table, machine, style):
     rows = await table("reads", f"--loads={machine},{style}", "--callers=2")
