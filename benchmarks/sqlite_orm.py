@@ -68,11 +68,6 @@ class Bank(trio_raft.ReplicatedSQLite):
         return pay(self.session, amount)
 
     @trio_raft.command
-    def nothing(self, amount: int) -> int | None:
-        """Cost what every command costs."""
-        return amount
-
-    @trio_raft.command
     def sql(self, amount: int) -> int | None:
         """Pay with the statements that the session runs."""
         [(balance,)] = self.db.execute("select balance from account where id = 1")
@@ -90,23 +85,32 @@ def cpu_milliseconds(call: Callable[[int], object], commands: int) -> float:
     return (time.process_time() - began) * 1000 / commands
 
 
-def cost(directory: Path, *, rounds: int, commands: int) -> Row:
-    """Compare a command without a node, which records its SQL as on a leader, with its code on a plain file."""
-    bank = Bank(directory / "bank.db")
-    with closing(sqlite3.connect(directory / "plain.db")) as db:
-        db.executescript(f"pragma journal_mode = wal; pragma synchronous = normal; {TABLES}")
+def cost(*, rounds: int, commands: int) -> Row:
+    """Compare a command without a node, which records its SQL as on a leader, with its code on plain SQLite.
+
+    Both databases are in memory. Or only the plain side would pay for a commit, because commands share theirs.
+    """
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(TABLES)
         engine = sqlalchemy.create_engine("sqlite://", creator=lambda: db, poolclass=sqlalchemy.StaticPool)
 
-        def plain(amount: int) -> object:
+        def plain(amount: int) -> int | None:
             with Session(engine) as session:
                 return pay(session, amount)
 
-        calls = bank.orm, bank.nothing, plain
+        class TwoBanks(Bank):
+            @trio_raft.command
+            def elsewhere(self, amount: int) -> int | None:
+                """Show what every command adds. An empty one would understate that: it stays in the CPU's caches."""
+                return plain(amount)
+
+        bank = TwoBanks(":memory:")
+        calls = bank.orm, bank.elsewhere, plain
         turns = [[cpu_milliseconds(call, commands) for call in calls] for _ in range(rounds + 1)]
     bank.node_closed()
     del turns[0]  # It has compiled the statements.
-    medians = zip(("ms", "empty_ms", "plain_ms"), map(statistics.median, zip(*turns, strict=True)), strict=True)
-    ratio = statistics.median((ours - empty) / theirs for ours, empty, theirs in turns)
+    medians = zip(("ms", "elsewhere_ms", "plain_ms"), map(statistics.median, zip(*turns, strict=True)), strict=True)
+    ratio = statistics.median((ours - (elsewhere - theirs)) / theirs for ours, elsewhere, theirs in turns)
     return at_most(MOST_OF_PLAIN, {**dict(medians), "figure": ratio})
 
 
@@ -155,12 +159,14 @@ def main() -> None:
     parser.add_argument("--json", action="store_true", help="print the rows as one line of JSON")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="sqlite-orm-", dir=arguments.directory) as name:
-        costs = [cost(Path(name), rounds=arguments.rounds, commands=arguments.commands)]
+        costs = [cost(rounds=arguments.rounds, commands=arguments.commands)]
         rows = trio.run(rates, Path(name), arguments.callers, arguments.rounds, arguments.commands)
     if arguments.json:
         print(json.dumps(costs + rows))
         return
-    print_table(costs, {**dict.fromkeys(("ms", "empty_ms", "plain_ms", "figure"), "{:.2f}"), "goal": "{}", "met": "{}"})
+    print_table(
+        costs, {**dict.fromkeys(("ms", "elsewhere_ms", "plain_ms", "figure"), "{:.2f}"), "goal": "{}", "met": "{}"}
+    )
     print()
     ratios = dict.fromkeys(("ratio", "lowest", "highest"), "{:.2f}")
     print_table(rows, {"callers": "{}", "orm": "{:,.0f}", "sql": "{:,.0f}", **ratios})
