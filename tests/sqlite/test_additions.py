@@ -146,6 +146,12 @@ class BranchedInHelper(Added):
         return is_new(self.entry)
 
 
+class UpToDate(Added):
+    @command
+    def add(self) -> bool:
+        return self.entry.version == type(self).state_version
+
+
 class Converts(Added):
     def switch_version(self, entry):
         if self.state_version < 4 <= entry.version:
@@ -170,6 +176,7 @@ class WithLeftovers(Added):
         (Branched, "Branched tests its version, with `self.entry.version > 3`"),
         (BranchedInQuery, "BranchedInQuery tests its version, with `self.state_version == 4`"),
         (BranchedInHelper, "BranchedInHelper tests its version, with `entry.version >= 4`"),
+        (UpToDate, "UpToDate tests its version, with `self.entry.version`"),
         (Converts, "switch_version runs SQL for it"),
     ],
 )

@@ -47,10 +47,15 @@ def _tests_in(tree: ast.AST, versions: range) -> Iterator[ast.AST]:
 
 
 def _is_plain(test: ast.Compare) -> bool:
-    """Does it compare only the version and numbers?"""
+    """Does it compare the version only with numbers?  Of two versions, one may be the class's own."""
     terms = test.left, *test.comparators
-    are_known = all(is_version(path_of(each)) or type(getattr(each, "value", None)) is int for each in terms)
-    return are_known and all(type(each) in _SIGNS for each in test.ops)
+    are_known = all(is_version(path_of(each)) or _is_number(each) for each in terms)
+    have_numbers = all(_is_number(left) or _is_number(right) for left, right in pairwise(terms))
+    return are_known and have_numbers and all(type(each) in _SIGNS for each in test.ops)
+
+
+def _is_number(term: ast.expr) -> bool:
+    return isinstance(term, ast.Constant) and type(term.value) is int
 
 
 def _outcome(test: ast.Compare, version: int) -> bool:
