@@ -5,8 +5,10 @@ with the CPU seconds of one, until ``open_node`` returns.
 """
 
 import gc
+import struct
 import sys
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,7 +18,7 @@ import trio_raft
 from sqlite_cpu_node import free_address
 from trio_raft._storage.files import OsFiles
 from trio_raft._storage.log_store import FileLogStore
-from trio_raft._types.entry import EntryKind, LogIndex, make_entry
+from trio_raft._types.entry import Entry, EntryKind, LogIndex
 from trio_raft._types.messages import Incarnation, ServerId
 from trio_raft.abc import Append, JournalItem, Recovered, SaveVote, StoreIdentity
 
@@ -29,6 +31,7 @@ class Notes(trio_raft.ReplicatedSQLite):
     """A database that stays small, so that the log decides the time of a start."""
 
     migrations = ("create table notes (value text)",)
+    logs_arguments = True  # So that the log has the value in each checkout.
 
     @trio_raft.command
     def note(self, value: str) -> None:
@@ -46,14 +49,19 @@ class UnsyncedFiles(OsFiles):
         self.write(descriptor, bytes(data), offset=offset)
 
 
+def copy_at(entry: Entry, index: int) -> Entry:
+    """Return the entry with another index. It is a call or has effects, depending on the checkout."""
+    body = entry.record[4:8] + struct.pack("<Q", index) + entry.record[16:]
+    return Entry(LogIndex(index), entry.term, entry.kind, struct.pack("<I", zlib.crc32(body)) + body)
+
+
 def batches(found: Recovered, load: str, writes: int) -> Iterator[list[JournalItem]]:
     """Yield batches that repeat the last command of a log."""
-    last = next(entry for entry in reversed(found.tail) if entry.kind is EntryKind.COMMAND)
-    now = found.tail[-1].time
+    last = found.tail[-1]
+    assert last.kind is EntryKind.COMMAND  # A copy has its time, and times must not fall.
     end = found.last_index + 1 + writes
     for first in range(found.last_index + 1, end, WRITES_IN_BATCH[load]):
-        indexes = map(LogIndex, range(first, min(first + WRITES_IN_BATCH[load], end)))
-        entries = [make_entry(index=at, term=found.term, kind=last.kind, data=last.data, time=now) for at in indexes]
+        entries = [copy_at(last, index) for index in range(first, min(first + WRITES_IN_BATCH[load], end))]
         yield [Append(entries, entries[-1].index, len(entries) * len(last.record))]
         if load == "sparse":
             yield [SaveVote(found.term, found.voted_for, entries[-1].index)]
