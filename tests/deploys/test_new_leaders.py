@@ -1,6 +1,7 @@
 """A member may be elected before it has searched its newest entries for old calls."""
 
 from contextlib import suppress
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -9,6 +10,7 @@ from tests.deploys.test_unrestored_snapshots import until
 from tests.scenarios.test_edits import WITH_EXPIRE, edit_of, open_shop, restart, sales, sell, start
 from tests.simulation.careless_shops import HOLD_SECONDS
 from trio_raft import RaftError
+from trio_raft._server.raft.core.server import Server
 
 __all__ = ["open_shop"]
 
@@ -104,9 +106,47 @@ async def test_a_change_of_members_during_the_search_keeps_the_log_time(open_sho
             assert await cluster.nodes[member].query(old.all()) == {0: 1, 1: 1}
 
 
+async def deploy_during_search(cluster, old, later):
+    """The last member gets the later class while the leader n3 searches its log, and the sale's hold has run out."""
+    later.__name__ = later.__qualname__ = old.__name__
+    await restart(cluster, later, "n3")
+    await restart(cluster, later, "n2")
+    await trio.sleep(1)
+    may_search = delay_search(cluster.members["n3"].life.server)
+    await cluster.nodes["n1"].transfer_leadership("n2")
+    await trio.sleep(0.1)
+    with patch.object(Server, "is_behind", False):  # As if the order had come before the news of the commit.
+        await cluster.nodes["n2"].transfer_leadership("n3")
+    assert cluster.members["n3"].life.server.leadership.gate.awaits_log_check
+    await trio.sleep(HOLD_SECONDS)
+    await restart(cluster, later, "n1")
+    await trio.sleep(2)
+    may_search.set()
+    await trio.sleep(2)
+
+
 @pytest.mark.soak
 async def test_nothing_expires_between_a_trial_that_began_during_the_search_and_its_switch(open_shop):
     """Otherwise the migration would pass its trial, and then fail on every member."""
+    old, _ = edit_of("class with expire")
+
+    class Later(old):
+        state_version = 2
+
+        def switch_version(self, entry):
+            assert not self.sales
+            self.holds[1] = entry.time - HOLD_SECONDS
+
+    async with open_shop(old) as cluster:
+        await deploy_during_search(cluster, old, Later)
+        assert await sales(cluster) == {0: 1, 1: 1}
+        versions = cluster.members["n3"].life.server.versions
+        assert versions.newest == versions.code.announced
+
+
+@pytest.mark.soak
+async def test_a_databases_trial_waits_for_the_search_and_finds_what_has_expired(open_shop):
+    """So the migration fails in its trial, and stops no member.  (L8)"""
     old, _ = edit_of("database with expire")
 
     class Later(old):
@@ -115,19 +155,10 @@ async def test_nothing_expires_between_a_trial_that_began_during_the_search_and_
             "create table held (price integer check (price is null)); insert into held select price from sales",
         ]
 
-    Later.__name__ = Later.__qualname__ = old.__name__
     async with open_shop(old) as cluster:
-        await restart(cluster, Later, "n3")
-        await restart(cluster, Later, "n2")
-        await trio.sleep(1)
-        may_search = delay_search(cluster.members["n3"].life.server)
-        await cluster.nodes["n1"].transfer_leadership("n2")
-        await (await cluster.wait_leader()).transfer_leadership("n3")
-        await trio.sleep(HOLD_SECONDS)
-        await restart(cluster, Later, "n1")
-        await trio.sleep(2)
-        may_search.set()
-        await trio.sleep(2)
+        await deploy_during_search(cluster, old, Later)
         assert await sales(cluster) == {0: 1}
+        assert not cluster.failures
         versions = cluster.members["n3"].life.server.versions
-        assert versions.newest == versions.code.announced
+        assert versions.newest == 2
+        assert "CHECK constraint failed" in versions.failed.text

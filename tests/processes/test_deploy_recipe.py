@@ -54,6 +54,9 @@ class Shop(trio_raft.ReplicatedSQLite):
         return [(number, any(rest)) for number, *rest in self.db.execute("select * from sales order by rowid")]
 """
 
+CONVERSION = "alter table sales add column euros; update sales set euros = 0"
+"""An edit beside a migration that only adds would need no pause."""
+
 
 class Edit(NamedTuple):
     """Two programs.  In the ledger, the old code's sales have False, and the new code's True."""
@@ -66,7 +69,7 @@ EDITS = {
     "class": Edit(CLASS, CLASS.replace("euros > 100", "euros >= 100")),
     "database": Edit(
         DATABASE,
-        DATABASE.replace('(number)"]', '(number)", "alter table sales add column euros"]').replace(
+        DATABASE.replace('(number)"]', f'(number)", "{CONVERSION}"]').replace(
             '(number) values (?)", [number]', '(number, euros) values (?, ?)", [number, euros]'
         ),
     ),

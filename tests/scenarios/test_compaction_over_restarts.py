@@ -33,7 +33,7 @@ class Notes(trio_raft.ReplicatedSQLite):
 
     @trio_raft.command
     def put(self, text: bytes) -> None:
-        self.db.execute("insert into notes values (?)", (len(text),))
+        self.db.execute("insert into notes values (length(?))", (text,))
 
 
 class Journal(SavedJournal):

@@ -218,6 +218,8 @@ def seeded_post(db):
 
 FILLED = "alter table posts add slug text; update posts set slug = title"
 SEEDED = f"{FILLED}; insert into posts values (7, 'seeded', 'seeded')"
+TRIGGER = "create trigger kept before delete on posts begin select 1; end"
+"""A script that only adds needs no guard.  With this it waits, and still writes no row."""
 REBUILT = """
     create table new (id integer primary key, slug text not null, title text);
     insert into new select id, title, title from posts;
@@ -239,7 +241,7 @@ REBUILT = """
         pytest.param(lambda db: Post(*first_post(db)).slug.upper(), FILLED, marks=pytest.mark.soak),
         (lambda db: key_of_dict(db).upper(), REBUILT),
         (lambda db: key_of_dict(db).upper(), "alter table posts rename title to slug"),
-        (lambda db: dict(first_post(db)).get("likes") + 1, "alter table posts add likes default 0"),
+        (lambda db: dict(first_post(db)).get("likes") + 1, f"alter table posts add likes default 0; {TRIGGER}"),
         (lambda db: divmod(*first_post(db), 2), "drop view named; alter table posts drop title"),
         (lambda db: dict(first_post(db, "named"))["id"], "drop view named; create view named as select id from posts"),
     ],
