@@ -10,7 +10,7 @@ import pytest
 
 from tests.processes.programs import STEADY_FLAGS
 from tests.processes.terminals import open_terminals, until
-from tests.support.manual import section, subsection
+from tests.support.manual import subsection
 from tests.tools.test_store_shell import HOSTILE, is_text, store, tool  # noqa: F401
 from trio_raft._cli.store import clients
 from trio_raft._cli.store.namespace_usage import Row, largest_first
