@@ -118,6 +118,18 @@ def test_the_slow_method_comes_first(production, monkeypatch):
     assert seconds.most_common(1) == [(Shop.count, 5)]
 
 
+def test_a_rehearsal_times_the_migration(rehearse, monkeypatch):
+    class SlowBank(with_migration("alter table accounts add column note")):
+        def switch_version(self, entry):
+            if entry.version == 3:
+                elapsed.append(5)
+                self.db.execute("update accounts set note = ''")
+
+    monkeypatch.setattr(steps, "real_seconds", lambda: sum(elapsed))
+    (*_, last), _ = rehearse(SlowBank)
+    assert (last.version, last.seconds) == (3, 5)
+
+
 class TidyBank(Bank):
     migrations = [*Bank.migrations, "alter table accounts add column until default 1"]
 
