@@ -88,6 +88,19 @@ class Collated(Ten):
         db.create_collation("any", lambda _one, _other: 0)
 
 
+class Expiring(Ten):
+    def next_expiry(self):
+        return None
+
+    def expire(self, time):
+        self.db.execute("delete from sales where price = 0")
+
+
+class ExpiringMore(Expiring):
+    def expire(self, time):
+        self.db.execute("delete from sales where price <= 0")
+
+
 def simulated(test):
     def simulate():
         run(test, seed=1)
@@ -179,6 +192,25 @@ async def test_other_code_leads_only_while_the_canary_is_down():
         assert "no member with that build can" in problem.text
         await cluster.start(canary)
         assert await sell(cluster, canary) == 12
+
+
+@simulated
+async def test_an_edited_expire_passes_an_unapplied_no_op_although_no_snapshot_tells_the_format():
+    settings = attrs.evolve(SETTINGS, snapshots=trio_raft.Snapshots())
+    async with shop(Expiring, settings) as (cluster, leader, *others):
+        await cluster.nodes[leader].propose(Expiring.sell())
+        cluster.partition([leader], others)
+        await trio.sleep(0.1)
+        server = cluster.nodes[leader]._server
+        server.append_no_op(server.leadership)
+        await trio.sleep(0.1)
+        assert (server.snapshots.newest, server.state.last_applied) == (None, server.state.log.last_index - 1)
+        await cluster.kill(leader)
+        await cluster.deploy(ExpiringMore, leader)
+        await cluster.start(leader)
+        cluster.heal()
+        await cluster.wait_leader()
+        assert await cluster.nodes[leader].query(Expiring.prices()) == [10, 10]
 
 
 @simulated
