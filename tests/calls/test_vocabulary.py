@@ -3,6 +3,7 @@
 import enum
 import random
 import uuid
+from datetime import date
 from typing import Any, Literal, NotRequired, TypedDict
 
 import attrs
@@ -11,7 +12,9 @@ import pytest
 
 from tests.support.extent import seeds
 from tests.support.generated_types import draw_record
+from trio_raft import Replicated, command
 from trio_raft._calls.command_codec import EXACT, CommandCodec
+from trio_raft._values.refused_methods import refused_methods
 from trio_raft._values.vocabulary import Vocabulary
 
 
@@ -105,3 +108,46 @@ def test_flag_that_would_be_dropped():
 def test_malformed_or_later_terms(terms):
     """They object to nothing."""
     assert Vocabulary(terms).lack([1]) == ""
+
+
+def taking(kind):
+    class Shop(Replicated):
+        @command
+        def put(self, it: kind) -> None:
+            pass
+
+        @command
+        def clear(self) -> None:
+            pass
+
+    return announced(Shop._raft_declaration().command_type)
+
+
+@attrs.frozen
+class Tree:
+    children: "list[Tree]"
+
+
+@attrs.frozen
+class NamedTree:
+    children: "list[NamedTree]"
+    name: str = ""
+
+
+NotedA = record("A", note=attrs.field(type=str, default=""))
+WIDENED = [
+    *((A, NotedA), (Tree, NamedTree), (Keys, MoreKeys), (A | None, NotedA | None), (A | None, A | B | None)),
+    *((dict[str, tuple[int, A]], dict[str, tuple[int, NotedA]]), (int, int | None), (A, NotedA | None)),
+    *((Colour, MoreColours), (Right, MoreRights), (Literal["a"], Literal["a", "b"])),
+]
+REPLACED = [(A, WiderA), (NotedA, WiderA), (int, str), (list[int], set[int]), (date, uuid.UUID)]
+
+
+@pytest.mark.parametrize(("old", "new"), WIDENED + REPLACED)
+def test_refused_methods(old, new):
+    """A type that has only gained optional fields or values takes all the calls of its earlier self."""
+    refused_by_new = {"put"} if (old, new) in REPLACED else set()
+    old, new = taking(old), taking(new)
+    assert refused_methods(caller=new, reader=old) == {"put"}
+    assert refused_methods(caller=old, reader=new) == refused_by_new
+    assert refused_methods(caller=new, reader=new) == set()

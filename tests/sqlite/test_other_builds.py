@@ -19,6 +19,7 @@ from trio_raft._calls.published import Published
 from trio_raft._calls.rejection_codec import decode_rejection, encode_rejection
 from trio_raft._errors import http_status_of
 from trio_raft._server.members.member_vocabularies import MemberVocabularies
+from trio_raft._server.rollout import rules
 from trio_raft._values import classes, namesakes
 from trio_raft.testing import ClusterSettings, run, running_cluster
 
@@ -430,6 +431,83 @@ async def test_a_rollback_fails_no_call_with_the_parameter_that_it_removes():
             await cluster.nodes[other].propose(Untaxed.sell(1))
             await trio.sleep(1)
         assert await leader.query(New.sales()) == [(1, 20)] * 7
+
+
+def ordering(*names):
+    """A release whose argument has these optional fields, in a class within its own."""
+    line = record(("price", int), *((name, str, "") for name in names), name="Line")
+    order = record(("lines", list[line]), name="Order")
+
+    class Shop(ReplicatedSQLite):
+        migrations = ["create table sales (price)"]
+
+        @command
+        def sell(self, sale: order) -> dict[str, int | str]:
+            return vars(sale.lines[0])
+
+    def sale(**fields):
+        return Shop.sell(order([line(1, **fields)]))
+
+    return Shop, sale
+
+
+(Bare, bare_sale), (WithNote, noted_sale), (WithTag, tagged_sale) = ordering(), ordering("note"), ordering("tag")
+NOT_DEPLOYED = "cannot decode the command: it has the field 'note' of Line. Finish the deploy or rollback"
+
+
+@simulated
+async def test_a_rollback_fails_no_call_with_the_field_that_it_removes():
+    """Also if a member with the earlier code gets to lead.  Afterwards, the field is refused, not dropped."""
+    async with running_cluster(WithNote, SETTINGS) as cluster:
+        second = (await cluster.wait_leader()).node_id
+        first, last = (each for each in cluster.ids if each != second)
+        await cluster.nodes[last].propose(noted_sale())
+        for member in first, second:
+            await cluster.deploy(Bare, member, orderly=True)
+            for _ in range(2):
+                assert await cluster.nodes[last].propose(noted_sale(note="a")) == {"price": 1, "note": "a"}
+                assert await cluster.nodes[member].propose(bare_sale()) == {"price": 1, "note": ""}
+                await trio.sleep(1)
+            await cluster.leader().transfer_leadership(member)
+        await cluster.deploy(Bare, last, orderly=True)
+        assert await cluster.nodes[last].propose(bare_sale()) == {"price": 1}
+        async with client_of(cluster, WithNote, first) as client:
+            for note in "", "a", "long" * 10_000:
+                with pytest.raises(NotDeployed, match=NOT_DEPLOYED):
+                    await client.propose(noted_sale(note=note))
+
+
+@simulated
+async def test_a_missed_member_defers_a_rollback_only_for_a_while():
+    async with running_cluster(WithNote, SETTINGS) as cluster:
+        missed = await cluster.wait_leader()
+        others = [each for each in cluster.ids if each != missed.node_id]
+        await missed.propose(noted_sale())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(rules, "MAX_DEFERRAL_SECONDS", 8)
+            await cluster.deploy(Bare, *others, orderly=True)
+            assert await missed.propose(noted_sale(note="a")) == {"price": 1, "note": "a"}
+            for _ in range(10):
+                await trio.sleep(1)
+                sold = await cluster.nodes[others[0]].propose(bare_sale())
+            assert sold == {"price": 1}
+        with pytest.raises(NotDeployed, match=NOT_DEPLOYED):
+            await missed.propose(noted_sale(note="a"))
+
+
+@simulated
+async def test_a_release_that_adds_a_field_leads_at_once_even_if_it_removes_another():
+    async with running_cluster(Bare, SETTINGS) as cluster:
+        old = await cluster.wait_leader()
+        noted, tagged = (each for each in cluster.ids if each != old.node_id)
+        await old.propose(bare_sale())
+        await cluster.deploy(WithNote, noted, orderly=True)
+        assert await cluster.nodes[noted].propose(noted_sale(note="a")) == {"price": 1, "note": "a"}
+        await cluster.deploy(WithTag, tagged, orderly=True)
+        assert await cluster.nodes[tagged].propose(tagged_sale(tag="b")) == {"price": 1, "tag": "b"}
+        assert await old.propose(bare_sale()) == {"price": 1, "tag": ""}
+        with pytest.raises(NotDeployed, match=NOT_DEPLOYED):
+            await cluster.nodes[noted].propose(noted_sale(note="a"))
 
 
 class Untyped(ReplicatedSQLite):

@@ -26,7 +26,9 @@ for all members (``deploys/version_switch.py``).
     UNFIT       lacks its tables: its migration waits, has failed, or another voter has a different one.  As the leader,
                 it runs nothing that a waiting migration might convert again (D3)
 
-A deploy that only removes commands is a STAND_IN while they are still called and served.  So a rollback fails no call.
+A deploy *only removes* if the build in force takes all its calls, but not the reverse: it lacks a command, a parameter,
+or a field or value in an argument.  It is a STAND_IN while such a command is still called, and a voter with the build
+in force can lead (``rules.only_removes``).  So a rollback under writes fails no call.
 
 Each deploy is used up when it is logged, and equal ranks never hand over.  If a member takes the leadership again and
 again, as in a crash loop, the pauses in between grow (``rules.Handovers``).

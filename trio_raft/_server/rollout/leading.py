@@ -84,10 +84,10 @@ class _Leading:
         leadership = self._leadership
         if not leadership.gate.awaits_build or self._clock.now() >= self._patient_until:
             return False
-        in_use = self._rollout.methods_in_use(leadership) - {"expire"}
-        if rank >= Rank.IN_FORCE and in_use <= server.vocabularies.commands_of(server.node_id):
-            return False
         voters = [each for each in leadership.followers.values() if server.state.configuration.is_voter(each.id)]
+        refused = (server.vocabularies.refused_methods(caller=each.id, reader=server.node_id) for each in voters)
+        if rank >= Rank.IN_FORCE and all(map(self._rollout.methods_in_use(leadership).isdisjoint, refused)):
+            return False
         return has_successor or any(not each.reply.state_version and not each.failures for each in voters)
 
     def _admit_commands(self) -> None:

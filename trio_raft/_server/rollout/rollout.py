@@ -220,16 +220,20 @@ class Rollout:
         return rules.ranks(voters, self.in_force, version, self._deferred(leadership, offers, version))
 
     def _deferred(self, leadership: "Leadership", offers: dict[ServerId, BuildOffer], version: int) -> list[ServerId]:
-        """The voters whose deploy only removes commands or parameters in use, which another voter can still serve."""
+        """The voters whose deploy only removes calls of the commands in use, which another voter can still serve."""
         in_force = self.in_force.build
-        names_of = self._server.vocabularies.names_of
+        refused = self._server.vocabularies.refused_methods
         since = self._server.environment.clock.wall_time() - rules.MAX_DEFERRAL_SECONDS
         serving = [member for member, each in offers.items() if each.build == in_force and each.can_lead]
         return [
             member
             for member, each in offers.items()
             if serving and each.start is not None and each.start.date > since and each.version <= version
-            if rules.only_removes(names_of(member), names_of(serving[0]), self.methods_in_use(leadership))
+            if rules.only_removes(
+                removed=refused(caller=serving[0], reader=member),
+                added=refused(caller=member, reader=serving[0]),
+                in_use=self.methods_in_use(leadership),
+            )
         ]
 
     def methods_in_use(self, leadership: "Leadership") -> set[str]:

@@ -17,7 +17,7 @@ IN_USE_SECONDS = 5.0
 """How long after its last call a command counts as in use."""
 
 MAX_DEFERRAL_SECONDS = 300.0
-"""The longest that a deploy waits for the callers of a command that it removes.  They may be on a missed member."""
+"""The longest that a deploy waits for the callers of what it removes.  They may be on a missed member."""
 
 FREE_HANDOVERS = 3
 """How often a member gets the leadership with one build before it has to wait for it."""
@@ -79,12 +79,13 @@ def _have_other_scripts(one: BuildOffer, other: BuildOffer) -> bool:
     return any(theirs.get(number, script) != script for number, script in ours.items())
 
 
-def only_removes(commands: Set[str], served: Set[str], in_use: Set[str]) -> bool:
-    """Would a leader with ``commands``, in place of ``served``, refuse present callers and serve no new ones?
+def only_removes(*, removed: Set[str], added: Set[str], in_use: Set[str]) -> bool:
+    """Would a deploy refuse present callers, and serve no new ones?
 
-    Both may also name parameters, as ``method.parameter``.  Each call of a method has all its arguments.
+    ``removed`` are the methods with a call that only the build in force takes, and ``added`` those with a call that
+    only the deployed build takes.  A renamed parameter or field puts its method into both.
     """
-    return commands < served and any(name.partition(".")[0] in in_use for name in served - commands)
+    return not added and not removed.isdisjoint(in_use)
 
 
 def deploy_of(offer: BuildOffer, in_force: Deploy, index: LogIndex) -> Deploy:
