@@ -21,6 +21,7 @@ import trio_raft
 from tests.aio.support import PATIENCE, Board, config_of
 from tests.processes.programs import STEADY_SECONDS
 from tests.sqlite.test_queries import has_settled
+from tests.support.formats import held_at
 from tests.support.ports import held_ports
 from tests.sync.support import in_thread, plain_node
 from trio_raft import sync
@@ -304,6 +305,7 @@ def test_read_waits_after_not_yet(node, kind):
 @pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @outside_main_thread
+@held_at(6)  # From format 7 on, a MemoryError fails only a database's command, and stops no node.
 def test_no_read_sees_half_a_command_even_if_that_stops_the_node(tmp_path, kind):
     """And readers without a pause let commands and snapshots pass (Q8)."""
     with pytest.raises(trio_raft.StateMachineError), plain_node(tmp_path, new(kind, tmp_path)) as node:
