@@ -338,6 +338,35 @@ async def test_an_addition_that_fails_leaves_the_earlier_build_in_force():
         assert await sell(cluster, canary) == 11
 
 
+@pytest.mark.slow
+def test_only_a_bug_is_logged_and_counted_and_not_the_lack_of_a_migration(caplog):
+    class Fresh(Taxed):  # A class logs each failure only once.
+        @query
+        def misspelt(self) -> None:
+            self.db.execute("select taks from sales")
+
+    class Stuck(Fresh):
+        migrations = BadlyTaxed.migrations
+
+    async def deploy():
+        async with shop() as (cluster, _, canary, _):
+            await cluster.deploy(Fresh, canary)
+            assert await cluster.nodes[canary].query(Fresh.taxes(), consistency="stale") == [None]
+            with pytest.raises(trio_raft.MethodFailed, match="no such column: taks"):
+                await cluster.nodes[canary].query(Fresh.misspelt())
+        async with shop() as (cluster, _, canary, _):
+            await cluster.deploy(Stuck)
+            with pytest.raises(NotDeployed, match="no such column: tax"):
+                await cluster.nodes[canary].query(Stuck.taxes())
+            with pytest.raises(NotDeployed, match="no column named tax"):
+                await sell(cluster, canary)
+            assert [each.statistics().method_failures for each in cluster.nodes.values()] == [0, 0, 0]
+
+    run(deploy, seed=1)
+    [warning] = [each for each in caplog.messages if "gets MethodFailed" in each]
+    assert "misspelt" in warning
+
+
 @simulated
 async def test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it():
     """A start cannot see the members that are down, so the leader withholds the edited command.  (D3)"""
