@@ -57,6 +57,12 @@ class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
             raise TypeError("a subclass of StoreMachine takes no machine")
         super().__init__()
 
+    @staticmethod
+    def _raft_query_locally(machine: Any, question: Any) -> Any:
+        if machine.__class__ is StoreMachine:  # It runs no code of the program, which might change the decimal context.
+            return machine.query(question)
+        return MachineKind._raft_query_locally(machine, question)  # noqa: SLF001
+
     def _raft_host(self) -> StoreHost:
         store: PlainStore = self
         if isinstance(store, StoreWithOwn):

@@ -52,7 +52,7 @@ class _QuickStepCounter(StepCounter):
         return min(super()._choose_period() or _PERIOD, _PERIOD)
 
     def begin(self, *, has_budget: bool) -> None:
-        super().begin(has_budget=has_budget)
+        StepCounter.begin(self, has_budget=has_budget)  # ``super()`` is slower, and each query would pay.
         self.left = QUICK_STEPS
 
     def must_interrupt(self) -> bool:
