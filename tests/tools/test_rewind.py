@@ -169,7 +169,7 @@ async def test_the_refusal_across_a_paused_deploy_names_a_backup(config, tmp_pat
             await node.pause_writes()
     with pytest.raises(StateMachineError, match="would change what was acknowledged") as refusal:
         await total_in(go_back(config, good), 2)
-    assert "Run `recover` again, with `--backup`" in other_causes(refusal.value)
+    assert "run `recover` again, with `--backup`" in " ".join(other_causes(refusal.value).split())
     assert await total_in(go_back(config, good, "again", backup=backup), 2) == 210
 
 
