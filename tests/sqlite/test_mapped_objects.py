@@ -156,6 +156,9 @@ async def test_through_clients_and_nodes(raft_cluster, hero_class, team_class, s
                 await caller.propose(heroes.add(stored))
             with pytest.raises(TypeError, match="team is a relationship"):
                 await caller.propose(heroes.add(hero_class(name="b", team=team_class())))
+            if hero_class is not DataHero:  # Its constructor always sets the team.
+                with pytest.raises(TypeError, match="team is a relationship"):  # A merge would empty it.
+                    await caller.propose(heroes.add(hero_class(id=stored.id, name="b", team=None)))
 
 
 class Heroes(database_of(Hero, Team, Session)):

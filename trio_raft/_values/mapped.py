@@ -10,6 +10,7 @@ A stored row is no argument, because the command's session would not know which 
 Some relationships cannot raise (``_EMPTY_IF_DETACHED``), so a class that has one is no result.
 """
 
+import dataclasses
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -90,8 +91,10 @@ def _unfit_as_argument(value: object) -> str:
     kind, state = type_of(value), vars(value)[_STATE]
     if state.has_identity:
         return f"this {kind.__name__} is a stored row. Pass its key and the changes, and get the row in the method"
+    # ``merge`` would empty the stored row's relationship.  But a dataclass's constructor sets each one to its default.
+    may_empty = not dataclasses.is_dataclass(kind) and None not in state.mapper.primary_key_from_instance(value)
     for name in state.mapper.relationships.keys():  # noqa: SIM118  # Iteration gives the values.
-        if any(each is not None for each in state.attrs[name].history.added):
+        if any(each is not None for each in state.attrs[name].history.added) or (may_empty and name in vars(value)):
             return f"{kind.__name__}.{name} is a relationship, which does not travel. Pass it as another argument"
     for name in vars(value):
         if name not in state.mapper.attrs and not name.startswith(_OWN_PREFIXES) and name not in cached_names(kind):
