@@ -65,3 +65,15 @@ async def test_a_function_has_the_decimal_context_in_which_the_node_was_opened(r
             await tickets[-1].wait()
             assert await rows_everywhere(cluster) == [1, "0.33333", 2]
             context.prec = 5  # The simulator ends with a replica of its own.
+
+
+async def test_a_function_does_not_see_the_decimal_context_of_its_command(raft_cluster):
+    class Rounding(Till):
+        @trio_raft.command
+        def store_rounded(self) -> None:
+            with decimal.localcontext(prec=2):
+                self.store("third()")
+
+    async with raft_cluster(Rounding) as cluster:
+        await (await cluster.wait_leader()).propose(Rounding.store_rounded())
+        assert await rows_everywhere(cluster) == [str(decimal.Decimal(1) / 3)]
