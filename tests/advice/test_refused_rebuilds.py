@@ -88,7 +88,7 @@ def other_causes(error):
 
 def require_step_for_file(text, config):
     says(text, f"{file_of(config)} may hold wrong rows", "the earlier code", "accept_replay=", "'A refused rebuild'")
-    says(section("A refused rebuild"), "Move the file away", "only once", "Start the code", "Keep the file")
+    says(section("A refused rebuild"), "Move the file away", "only once", "Start the code", "Leave the new file")
     assert "unchanged" not in text
 
 
@@ -130,7 +130,9 @@ async def test_each_code_in_turn_rebuilds_the_database_across_two_unpaused_deplo
         require_step_for_file(await refusal(config, code), config)
     assert await serve(config, THIRD) == [100, 200, 200, 400, 300, 600]
     says(
-        section("A refused rebuild"), "Move the file away", "Keep the file, and start each later build of your program"
+        section("A refused rebuild"),
+        "Move the file away",
+        "Leave the new file in its place, and start each later build",
     )
 
 

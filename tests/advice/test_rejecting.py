@@ -182,7 +182,7 @@ async def test_only_status_offers_to_reject_the_entry_of_a_halted_member(raft_cl
         await trio.sleep(10)
         node = cluster.nodes["n1"]
         [logged] = [event for _, event in node.recent_events() if isinstance(event, Fenced)]
-        says(logged, "Add the guard", "go back to the earlier code", "'A halted member'")
+        says(logged, "Add the guard", "go back to the earlier code", "'A missing guard'")
         assert "accept_replay" not in str(logged)
         fenced = await problems(node, "fenced")
         assert sorted(fenced) == halted
