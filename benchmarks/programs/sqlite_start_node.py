@@ -49,19 +49,20 @@ class UnsyncedFiles(OsFiles):
         self.write(descriptor, bytes(data), offset=offset)
 
 
-def copy_at(entry: Entry, index: int) -> Entry:
-    """Return the entry with another index. It is a call or has effects, depending on the checkout."""
-    body = entry.record[4:8] + struct.pack("<Q", index) + entry.record[16:]
+def copy_at(entry: Entry, index: int, newest: Entry) -> Entry:
+    """Return the entry with another index, and the time of ``newest``. It has a call or effects, by the checkout."""
+    record = entry.record
+    body = record[4:8] + struct.pack("<Q", index) + record[16:26] + newest.record[26:32] + record[32:]
     return Entry(LogIndex(index), entry.term, entry.kind, struct.pack("<I", zlib.crc32(body)) + body)
 
 
 def batches(found: Recovered, load: str, writes: int) -> Iterator[list[JournalItem]]:
     """Yield batches that repeat the last command of a log."""
-    last = found.tail[-1]
-    assert last.kind is EntryKind.COMMAND  # A copy has its time, and times must not fall.
+    last = next(entry for entry in reversed(found.tail) if entry.kind is EntryKind.COMMAND)
     end = found.last_index + 1 + writes
     for first in range(found.last_index + 1, end, WRITES_IN_BATCH[load]):
-        entries = [copy_at(last, index) for index in range(first, min(first + WRITES_IN_BATCH[load], end))]
+        indexes = range(first, min(first + WRITES_IN_BATCH[load], end))
+        entries = [copy_at(last, index, found.tail[-1]) for index in indexes]
         yield [Append(entries, entries[-1].index, len(entries) * len(last.record))]
         if load == "sparse":
             yield [SaveVote(found.term, found.voted_for, entries[-1].index)]

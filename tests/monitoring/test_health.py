@@ -145,6 +145,7 @@ async def test_no_member_serves_in_a_tie(raft_cluster):
 
 
 @pytest.mark.soak
+@pytest.mark.usefixtures("in_format_6")
 async def test_a_halted_member_does_not_serve(raft_cluster):
     async with raft_cluster(Old) as cluster:
         cluster.expect_divergence()

@@ -12,7 +12,6 @@ import shutil
 import signal
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from pathlib import Path
 
 import attrs
@@ -30,7 +29,6 @@ from comparison import (
     fleet,
     gateway,
     gateway_watchers,
-    interleaving,
     nodes,
     plain,
     replicated,
@@ -392,11 +390,10 @@ async def test_gateway(table, system):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("system", ["trio_raft", "etcd"])
-async def test_gateway_watchers(table, monkeypatch, system):
-    """Each probe has its median and its maximum. One member is enough, and cheaper to start."""
+async def test_gateway_watchers(table, system):
+    """Each probe has its median and its maximum."""
     if system == "etcd":
         need(gateway.with_gateway(ETCD))
-    monkeypatch.setattr(interleaving, "one_round", partial(interleaving.one_round, size=1))
     rows = await table("gateway-watchers", f"--systems={system}", "--watchers=8", "--stalled=3", "--callers=2")
     *times, reconnected, puts = (row["its" if system == "etcd" else "ours"] for row in rows)
     assert [0 < median <= longest for median, longest in zip(times[::2], times[1::2], strict=True)] == [True] * 3

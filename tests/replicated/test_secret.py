@@ -181,7 +181,8 @@ async def test_an_import_draws_a_new_secret(tmp_path):
 @pytest.mark.real_clock
 @pytest.mark.gate_cases(1)
 @PROGRAMS
-async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, program):
+async def test_nothing_prints_the_secret(tmp_path, capsys, caplog, monkeypatch, program):
+    monkeypatch.setattr(Vault, "logs_arguments", True)  # For ``changes``.
     caplog.set_level(logging.DEBUG)
     directory = str(tmp_path / "n1")
     async with opened(tmp_path, new(program, tmp_path)) as node:
