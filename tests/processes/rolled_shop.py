@@ -114,8 +114,11 @@ async def serve(release, name, first_port, patience):
         max_clients=2,
         timeouts=trio_raft.Timeouts(heartbeat_timeout=float(patience), election_timeout=float(patience)),
     )
+    is_first_start = not await trio.Path(name).exists()
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with trio_raft.open_node(config, kind(f"{name}.db")) as node, trio.open_nursery() as nursery:
+            if is_first_start:  # The first election may take as long as a call waits for a leader.
+                await node.wait_leader()
             nursery.start_soon(serve_requests, node, kind, stop := trio.Event())
             await anext(signals)
             stop.set()
