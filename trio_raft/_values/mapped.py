@@ -92,7 +92,8 @@ def _unfit_as_argument(value: object) -> str:
     if state.has_identity:
         return f"this {kind.__name__} is a stored row. Pass its key and the changes, and get the row in the method"
     # ``merge`` would empty the stored row's relationship.  But a dataclass's constructor sets each one to its default.
-    may_empty = not dataclasses.is_dataclass(kind) and None not in state.mapper.primary_key_from_instance(value)
+    sets_all = dataclasses.is_dataclass(type_of(value))
+    may_empty = not sets_all and None not in state.mapper.primary_key_from_instance(value)
     for name in state.mapper.relationships.keys():  # noqa: SIM118  # Iteration gives the values.
         if any(each is not None for each in state.attrs[name].history.added) or (may_empty and name in vars(value)):
             return f"{kind.__name__}.{name} is a relationship, which does not travel. Pass it as another argument"

@@ -8,6 +8,7 @@ House rule: a change of type that is not known to fit counts as refused.
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from typing import cast
 
 from trio_raft._values.vocabulary import MALFORMED, Vocabulary
 
@@ -50,7 +51,7 @@ def _pair_parts(caller: Vocabulary, reader: Vocabulary, sent: int, read: int) ->
         case ["union", members], ["union", known]:
             return _pair_by_name(members, known)
         case _, ["union", {"NoneType": _, **others}] if len(others) == 1:
-            return [(sent, only) for only in others.values()]
+            return [(sent, only) for only in cast("dict[str, int]", others).values()]
         case ["list", item], ["list", known]:
             return [(item, known)]
         case ["dict", key, item], ["dict", known_key, known]:

@@ -204,9 +204,10 @@ class _RecordedWrite(TapedWrite):
 
     def row(self, parameters: Any) -> Any:
         tape = self._tape
-        if type(parameters) is tuple and not self._adapts_all and PLAIN_TYPES.issuperset(map(type, parameters)):
-            row = bound = parameters  # As ``bind`` would find, but this runs for each row.
-        else:
+        row: Any = parameters
+        bound: Any = parameters
+        # ``bind`` would leave a tuple of plain values as it is, but this runs for each row.
+        if type(parameters) is not tuple or self._adapts_all or not PLAIN_TYPES.issuperset(map(type, row)):
             tape.is_writing = False  # An adapter may run SQL.
             row, bound = bind(self._sql, parameters, adapts_all=self._adapts_all)
         self._running = tape.step_for(self._sql), row
