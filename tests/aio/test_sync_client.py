@@ -111,6 +111,7 @@ USE = "client.new_key()\n"
 QUIET = "import warnings; warnings.simplefilter('ignore')\n"
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.skipif(importlib.util.find_spec("gevent") is None, reason="gevent is not installed")
 @pytest.mark.parametrize(

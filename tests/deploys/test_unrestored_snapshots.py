@@ -45,6 +45,7 @@ async def test_an_expiry_at_the_start_of_the_log_stays_an_old_call(open_shop):
         assert await sales(cluster) == {0: 1}
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("program", ["class", "database"])
 async def test_a_snapshot_that_the_log_has_overtaken_hides_no_old_call(open_shop, monkeypatch, program):
     """While n3 syncs the snapshot of n1, it gets the same entries from n2.  Its apply task is busy meanwhile."""

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.real_clock
 HARMLESS, BRANCH, WITHOUT_BRANCH = CODES[2], CODES[4], CODES[5]
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @both_kinds
 @pytest.mark.parametrize("goes_back", [False, True])
@@ -28,6 +29,7 @@ async def test_a_recovered_node_refuses_an_edit_until_the_earlier_code_has_run(s
     assert await shop.serve(EDITED) == totals
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @both_kinds
 async def test_a_recovered_node_takes_an_accepted_edit(shop, autojump_clock):
@@ -38,6 +40,7 @@ async def test_a_recovered_node_takes_an_accepted_edit(shop, autojump_clock):
     assert await shop.serve(HARMLESS, accept_code=accept_code) == {1: 100}
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @both_kinds
 @pytest.mark.parametrize("tries_the_edit", [False, True])
@@ -53,6 +56,7 @@ async def test_a_recovery_from_before_a_deploy_needs_the_code_of_that_time(shop,
     assert await shop.serve(OLD) == {1: 100, 2: 200}
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @both_kinds
 async def test_a_recovery_from_before_two_deploys_takes_the_code_of_that_time(shop, autojump_clock):
@@ -128,6 +132,7 @@ async def test_a_leader_that_never_ran_the_earlier_code_does_not_rule_it_out(sho
     assert await shop.serve(OLD) == {1: 100}
 
 
+@pytest.mark.soak
 @three_members
 @pytest.mark.parametrize("is_database", [False])
 async def test_entries_that_replaced_an_uncommitted_tail_belong_to_the_new_code(shop, autojump_clock):
@@ -155,6 +160,7 @@ async def test_entries_that_replaced_an_uncommitted_tail_belong_to_the_new_code(
     assert await shop.serve(EDITED) == {1: 100, 2: 205}
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @pytest.mark.parametrize(("is_database", "way_back"), [(True, OLD), (False, BRANCH)], ids=str)
 async def test_a_branch_leads_back_only_to_the_code_that_it_keeps(shop, autojump_clock, way_back):

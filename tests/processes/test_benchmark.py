@@ -298,6 +298,7 @@ async def test_schedules(table, monkeypatch, loads):
     assert all(row["met"] == "yes" for row in rows if row.get("goal") == "ours ≤ 0")
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_throughput(shared_clusters, measure):
     one, sixteen = await measure(throughput, "--callers=1,16", "--seconds=0.2")
@@ -365,6 +366,7 @@ async def test_store_steady(table):
     assert row["history_full"] == "no"
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_overview_and_failover(shared_clusters, table):
     rows = await table("overview", "--loads=add", "--callers=1,256")
@@ -401,6 +403,7 @@ async def test_gateway_watchers(table, system):
     assert puts is not None
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_store_start(tmp_path):
     """The member dies at a snapshot, and its start replays the log."""
@@ -441,6 +444,7 @@ async def test_store_disk():
     assert 1 < row["snapshot_mb_per_hour"] * row["minutes_between_snapshots"] / 60 < 3  # The values and their history.
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_cpu():
     """Each form has its row, with the times of both checkouts."""
@@ -451,6 +455,7 @@ async def test_sqlite_cpu():
     assert all(row["ms"] > 0 and row["baseline_ms"] > 0 for row in ended.last_json)
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
 async def test_sqlite_pages():
     """Each load has its row, with the times of both checkouts."""

@@ -125,6 +125,7 @@ def test_no_server(shell):
     assert b"connection refused" in shell.run("put", "a", "1", status=5, TIMEOUT="0.5")
 
 
+@pytest.mark.soak
 def test_cluster_with_tls_from_variables_hands_over(shell):
     members = [f"pod-{number}={address}" for number, address in enumerate(shell.addresses)]
     shell.run("certificates", "tls", *members, "client")

@@ -272,6 +272,7 @@ def test_the_handler_refuses_only_writes_in_a_pause(tmp_path):
         assert browser.post("/").text == "2"
 
 
+@pytest.mark.soak
 async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     new = CLASS_OF_VERSION_2 + CLASS_TOTAL
     [backup] = commands("Beside the store")
@@ -289,6 +290,7 @@ async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     assert await cluster.total_after_a_disaster(new) == 25
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshots", ["automatic", "off"])

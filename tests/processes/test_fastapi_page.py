@@ -144,6 +144,7 @@ def test_a_feed_gets_each_link_and_does_not_block_a_restart(site):
         site.stop("n1")
 
 
+@pytest.mark.soak
 def test_each_error_has_its_status_and_a_failed_node_ends_its_process(site):
     site.edit("links.py", INSERT, FAULTS)
     site.serve("n1")

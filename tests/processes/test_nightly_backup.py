@@ -136,6 +136,7 @@ def host(tmp_path):
     return Host(tmp_path)
 
 
+@pytest.mark.soak
 def test_new_cluster_has_the_rows_of_each_backup_of_the_day(host):
     """The repository's latest snapshot is of other files."""
     need("restic")

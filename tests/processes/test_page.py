@@ -160,6 +160,7 @@ def role_of(tab, member):
     return tab["#members tbody tr"].nth(IDS.index(member)).locator(".role")
 
 
+@pytest.mark.soak
 def test_page_follows_a_failover_and_the_loss_of_its_node(tabs, cluster, tmp_path):
     old = cluster.wait_leader()
     (tmp_path / "writer.py").write_text(WRITER)
@@ -401,6 +402,7 @@ def test_lines_have_gaps_and_no_false_spikes(tab):
     tab.check(tab.URL)
 
 
+@pytest.mark.soak
 def test_events_are_newest_first_and_bounded(tab):
     tab.load()
     tab.poll(status(events=[event(f"number {age}", age) for age in range(1000, 0, -1)]))

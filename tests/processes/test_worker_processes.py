@@ -405,6 +405,7 @@ def work(job): ...
 """
 
 
+@pytest.mark.soak
 def test_other_signals_reach_the_modules_handlers_in_each_child(terminals, store, start, name):
     worker = start(HANDLERS, "--processes 2")
     worker.wait_for("importing", count=2)

@@ -338,6 +338,7 @@ def test_a_graph_survives_faults_wiped_members_and_a_deploy(seed):
     assert run(plan_under_faults, seed, seed=seed) > 10
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 def test_a_result_whose_class_has_a_registry_that_raises_for_unknown_names():
     """As the registry of an ORM does.  The rest of such an object is still compared."""

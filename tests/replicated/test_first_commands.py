@@ -43,6 +43,7 @@ async def test_a_new_member_writes_at_once(raft_cluster):
         assert [await ticket.wait() for ticket in tickets] == [3, 4, 5]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seconds", [12, pytest.param(extent(11 * 60, 15 * 60), marks=pytest.mark.slow)])
 async def test_its_first_write_gets_its_result_however_long_the_snapshot_takes(raft_cluster, seconds):
     calm = trio_raft.Timeouts(heartbeat_timeout=10, election_timeout=10)

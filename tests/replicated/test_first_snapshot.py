@@ -92,6 +92,7 @@ async def test_a_second_pause_that_fails_leaves_the_first_in_effect(raft_cluster
         await check_true_state(cluster)
 
 
+@pytest.mark.soak
 async def test_after_a_pause_a_readable_snapshot_replaces_an_unreadable_one(raft_cluster):
     class Earlier(Shop):
         @trio_raft.command
@@ -122,6 +123,7 @@ async def test_after_a_pause_a_readable_snapshot_replaces_an_unreadable_one(raft
         await cluster.deploy(Resetting, "n3")  # The simulator's last check reads all snapshots with n3's class.
 
 
+@pytest.mark.soak
 async def test_a_member_that_waits_after_a_refused_replay_still_stores_entries(raft_cluster, monkeypatch):
     class Edited(First):
         @trio_raft.command

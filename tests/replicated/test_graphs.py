@@ -48,6 +48,7 @@ def world_with(value):
     return world
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize("seed", seeds(5, 1000))
 def test_a_restored_replica_is_the_same_graph_and_stays_so(seed):
     world = drawn_world(seed, size=16 + 8 * (seed % 5))

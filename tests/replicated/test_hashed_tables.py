@@ -139,6 +139,7 @@ def test_the_memory_for_a_table_of_statements_is_linear(load):
     assert peak_with(800) < 6 * peak_with(200)
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("end", ["", "import math"], ids=["imports first", "a late import"])
 def test_the_search_for_a_modules_imports_parses_no_table(load, end):
     source = f"from decimal import Decimal\nZONES = {{\n{ROWS * 4}}}\ndef fee(code): pass\n{end}"

@@ -97,6 +97,7 @@ def test_second_packages_that_are_too_large_together_are_all_left_out(load):
     assert hashed(load, files, "site-packages").left_out
 
 
+@pytest.mark.soak
 def test_a_large_table_in_a_second_package_counts(load):
     table = {"bundled/client.py": f"ROWS = {[1234567] * 70_000}\n\ndef call():\n    return 50 + ROWS[0]\n"}
     assert counted(load, wheel("shop", OWN, SECOND, BUNDLED | table)) == "own second bundled"

@@ -178,6 +178,7 @@ class Parcels(trio_raft.Replicated):
     packed: list[Packed] = [Packed(b"1")]
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 @pytest.mark.processes
 def test_a_digest_compares_no_bytes_with_the_field_of_another_class():

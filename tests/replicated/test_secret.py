@@ -44,6 +44,7 @@ def test_values_follow_from_the_secret(monkeypatch, program):
     assert set(first).isdisjoint(other)
 
 
+@pytest.mark.gate_cases(1)
 @PROGRAMS
 async def test_a_member_gets_the_secret_with_a_snapshot(raft_cluster, program):
     settings = ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0, pinned_entries=0))
@@ -321,6 +322,7 @@ async def test_an_old_node_cannot_be_added_after_the_switch(raft_cluster, old):
         await leader.add_member("n4", "n4:1")
 
 
+@pytest.mark.soak
 async def test_an_old_node_does_not_rejoin_after_the_switch(raft_cluster, old):
     async with raft_cluster(Wallet) as cluster:
         await cluster.client().propose(Wallet.write("a"))

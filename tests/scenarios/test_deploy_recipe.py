@@ -209,6 +209,7 @@ async def test_without_a_higher_version_the_recipe_is_also_the_way_back(paused, 
         await deploy.check_members(rate=1)
 
 
+@pytest.mark.soak
 async def test_after_a_failed_trial_resume_succeeds_only_with_the_earlier_code(paused):
     async with paused(Database) as deploy:
         await deploy.cluster.deploy(FailingDatabase)

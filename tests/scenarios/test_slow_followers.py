@@ -52,6 +52,7 @@ def clients_of(cluster, *names):
     return [cluster.nodes[name].statistics().clients for name in names]
 
 
+@pytest.mark.soak
 async def test_crowd_leaves_in_turns_and_stays_spread_out(autojump_clock, dials):  # noqa: F811
     async with written_cluster() as (cluster, _, (leader, sick, other)), crowd_of(cluster, sick):
         await trio.sleep(1)
@@ -146,6 +147,7 @@ async def test_crowd_goes_to_the_member_with_fewer_clients(autojump_clock, crowd
             assert clients_of(cluster, ids[crowded], sick, empty) == [CLIENTS, 0, CLIENTS]
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("is_leader_reachable", [True, False])
 async def test_crowd_goes_to_a_distant_member_only_if_no_near_one_is_better(autojump_clock, is_leader_reachable):
@@ -217,6 +219,7 @@ async def test_subscriber_moves_without_a_gap(autojump_clock):
             assert trio.current_time() - began < 0.15
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seconds", extent([1.5], [0.3, 1.5]))
 async def test_crowd_stays_if_all_disks_are_slow(autojump_clock, dials, seconds):  # noqa: F811
     """It also asks the others less and less often."""

@@ -467,6 +467,7 @@ async def test_a_late_migration_beside_the_store_that_raises_stops_the_node(tmp_
     assert await add(Cents()) == 200
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.real_clock
 @pytest.mark.parametrize("tool", ["restore", "recover"])
 async def test_a_rebuilt_cluster_keeps_the_version(tmp_path, tool):

@@ -361,6 +361,7 @@ def test_path_that_a_command_sets_is_state():
 TRIGGER = "create trigger if not exists t after insert on tickets begin update tickets set made = current_date; end;"
 
 
+@pytest.mark.gate_cases(4)
 @pytest.mark.real_clock
 @pytest.mark.parametrize(
     "machine",

@@ -73,6 +73,7 @@ def test_plugin_by_name(tmp_path, options):
     assert code == 0, output
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 def test_examples_pass(tmp_path: Path) -> None:
     """The example passes with plain pytest in any directory, and has less than 20 lines; the example in the
@@ -90,6 +91,7 @@ def test_examples_pass(tmp_path: Path) -> None:
     assert len(EXAMPLE.read_text(encoding="utf-8").splitlines()) < 20
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 def test_failure_says_how_to_repeat_it(tmp_path: Path) -> None:
     """A failed test prints the seed and the command that repeats it."""

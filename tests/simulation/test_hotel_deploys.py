@@ -16,17 +16,20 @@ from trio_raft.testing._running_cluster import checked_cluster
 VERIFY_SECONDS = 30
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seed", extent([2, 6], range(3 * len(WRONG))))
 def test_a_wrong_deploy_is_contained(seed):
     """It changes no past in silence, and a member that differs is fenced (V2, V4)."""
     assert wrong_deploys.run_seed(seed)["acknowledged"] > 0
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seed", extent([1, 7], range(2 * len(RIGHT))))
 def test_a_right_deploy_fences_nobody(seed):
     assert right_deploys.run_seed(seed)["acknowledged"] > 0
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seed", extent([2, 3], range(20)))
 def test_the_steps_of_the_status_mend_mistakes_that_combine(seed):
     """Meanwhile a quorum serves, no copy decides a tie, and no state in doubt is lost (V4, V5, V6)."""
@@ -50,6 +53,7 @@ async def fenced_after_a_deploy(change, seconds):
         return follower, [server.node_id for server in cluster.servers() if not server.trust.may.serve]
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.usefixtures("in_format_6")
 @pytest.mark.parametrize("kind", changes_of("database", WRONG))
 def test_a_wrong_database_is_fenced_within_5_s_or_by_the_next_digest(kind):
@@ -58,6 +62,7 @@ def test_a_wrong_database_is_fenced_within_5_s_or_by_the_next_digest(kind):
     assert fenced == [follower]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.usefixtures("in_format_6")
 @pytest.mark.parametrize("kind", REWRITES)
 def test_a_rewrite_of_sql_fences_nobody(kind):

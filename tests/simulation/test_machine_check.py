@@ -46,6 +46,7 @@ def test_the_order_of_a_set_is_named_whatever_the_hashes() -> None:
             check_machine(SetInState, [f"{word}{number}" for word in "abcbdeafghijk"])
 
 
+@pytest.mark.gate_cases(4)
 @pytest.mark.real_clock
 @pytest.mark.parametrize("mistake", MISTAKES, ids=name)
 def test_mistake_is_found(mistake: Mistake) -> None:
@@ -120,6 +121,7 @@ def test_arguments_that_make_no_sense() -> None:
         check_machine(Words, [1])  # type: ignore[arg-type]
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 def test_machine_in_a_function() -> None:
     """A class that is defined in a test is checked with other hash seeds, too: its test runs again up to the check."""
@@ -280,6 +282,7 @@ check_machine(Diary, [Book(datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC), d
 """
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 def test_postponed_annotations_with_dates(tmp_path: Path) -> None:
     """Annotations that are resolved late mean the real classes, although the check replaces the clocks."""

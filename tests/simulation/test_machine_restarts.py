@@ -194,6 +194,7 @@ def no_files_are_left(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.gate_cases(4)
 @pytest.mark.real_clock
 @pytest.mark.parametrize(
     ("machine", "number", "message"),
@@ -224,6 +225,7 @@ def lock_without_path():
     return Lock(":memory:")
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.real_clock
 @pytest.mark.usefixtures("one_hash_seed")
 @pytest.mark.parametrize(

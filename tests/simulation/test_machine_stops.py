@@ -282,6 +282,7 @@ def nothing_left(monkeypatch):
     assert sys.exception() is None
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.real_clock
 @pytest.mark.usefixtures("nothing_left")
 @pytest.mark.parametrize("how", HANGS)

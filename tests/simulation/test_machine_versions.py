@@ -77,6 +77,7 @@ class SeatsBySet(Guests):
         self.guests = {name: seat for seat, name in enumerate(set(self.guests))}
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 @pytest.mark.slow
 def test_migration_that_depends_on_the_hash_seed():

@@ -63,6 +63,7 @@ def seconds_of_commands(**scene):
     return seconds
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("disk_seconds", [1.0, 1.9, 15], ids=["slow", "slower", "hung"])
 def test_urgent_commands_do_not_wait_for_the_move(disk_seconds):
     seconds = seconds_of_commands(disk_seconds=disk_seconds)

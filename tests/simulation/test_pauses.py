@@ -25,6 +25,7 @@ def test_the_run_catches_a_gate_that_ignores_the_pause(monkeypatch):
     assert caught.group_contains(AssertionError, match="has entered a log in the pause")
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("kind", pauses.KINDS)
 def test_a_simulation_may_change_a_command_in_a_pause(kind):
     source, *change = pauses.KINDS[kind]

@@ -131,6 +131,7 @@ async def require_service(load, sickness, role, seed):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.parametrize("seed", seeds(1, 12))
 @pytest.mark.parametrize(("sickness", "role"), extent(IN_GATE, [*product(SICKNESSES, ROLES)]))
 @simulated
@@ -138,6 +139,7 @@ async def test_a_few_clients_are_served_while_a_member_stays_sick(sickness, role
     await require_service(FEW, sickness, role, seed)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", seeds(1, 12))
 @pytest.mark.parametrize("role", extent(["leader"], ROLES))
 @simulated

@@ -154,6 +154,7 @@ async def test_jump_of_a_paused_clock(autojump_clock: MockClock) -> None:
     assert note == [2.0]
 
 
+@pytest.mark.soak
 async def test_clock_forgets_scopes(autojump_clock: MockClock) -> None:
     """A clock releases the references to dead scopes."""
     clock = SimulatedClock()

@@ -35,6 +35,7 @@ class NewShop(Shop):
         self.db.execute("insert into orders (item, note) values ('tea', '')")
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_new_leader_awaits_no_version_from_the_member_that_has_closed(raft_cluster):
     later = with_migrations(ORDERS, f"{NOTE}; update orders set note = ''")
@@ -136,6 +137,7 @@ def test_a_migration_keeps_the_programs_cache(size):
     assert cache_sizes(f"PRAGMA main.Cache_Size = {size}") == [size, size]
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 @pytest.mark.slow
 def test_a_migration_keeps_its_cache_under_a_heap_limit():

@@ -86,6 +86,7 @@ class Handled(Budgeted):
         db.set_progress_handler(lambda: True, STEPS)
 
 
+@pytest.mark.soak
 @pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(

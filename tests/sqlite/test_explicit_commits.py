@@ -525,6 +525,7 @@ def choosing(choice):
     return Chosen
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.usefixtures("in_format_6")
 async def test_a_change_of_the_choice_is_an_edit(raft_cluster):

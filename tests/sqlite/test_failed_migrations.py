@@ -59,6 +59,7 @@ async def settled(cluster):
     return status.state_version, {each.code: each for each in status.problems}
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_old_version_stays_until_the_operator_asks_again(raft_cluster):
     settings = ClusterSettings(snapshots=trio_raft.Snapshots(trailing_entries=0, pinned_entries=0))
@@ -161,6 +162,7 @@ async def test_a_corrected_hook_waits_for_the_operator(raft_cluster, caplog):
         assert await cluster.nodes["n2"].query(Sql.rows("select * from users")) == [("ada", "example.org")]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_member_that_cannot_follow_the_switch_stops_alone(raft_cluster):
     """As after an edit that the code hashes miss."""
@@ -189,6 +191,7 @@ class Recording(Sql):
 SEEN = []
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_the_switch_finds_what_its_trial_has_found(raft_cluster):
     """Amid writes and comparisons.  Otherwise a switch could fail although its trial has passed."""

@@ -130,6 +130,7 @@ async def test_a_full_disk_stops_the_node_and_loses_no_logged_command(
         assert await node.query(COUNT) == [(2,)]
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["expire", "migration"])
 async def test_a_full_disk_is_no_failure_of_a_hook(one_node, path, no_free_space, place):

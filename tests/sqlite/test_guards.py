@@ -402,6 +402,7 @@ async def test_a_member_without_the_guard_waits_until_it_has_it(raft_cluster, mo
             assert await node.query(Old.titles()) == ["first", "before", "during"]
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_a_new_command_without_a_guard_is_rejected_until_the_switch(raft_cluster):
     async with raft_cluster(Old) as cluster:

@@ -92,6 +92,7 @@ def test_shell_reads_and_copies_the_file_of_a_running_node(program):
     assert plain_rows("copy.db", "select balance from accounts order by name") == [(4,), (4,)]
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 @pytest.mark.slow
 def test_backup_is_restored_without_the_old_file(program):

@@ -26,6 +26,7 @@ def dead_references():
     return sum(type(each) is weakref.ref and each() is None for each in get_objects())
 
 
+@pytest.mark.gate_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "times"),

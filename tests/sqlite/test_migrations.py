@@ -131,6 +131,7 @@ async def test_a_class_without_a_migration_that_has_run_is_too_old(one_node, pat
             pass
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("migration", "text"),

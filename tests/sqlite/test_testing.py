@@ -300,6 +300,7 @@ def open_connections():
     return found
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_the_simulator_closes_the_databases_of_dead_members():
     async def scenario():

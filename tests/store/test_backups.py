@@ -148,12 +148,14 @@ async def go_back_from_a_backup(opened, tmp_path, till):
     recovery.recover([tmp_path / "old"], **target, as_of=last, backup=tmp_path / "backup")
 
 
+@pytest.mark.soak
 async def test_going_back_from_a_backup_passes_the_check_of_the_replay(opened, tmp_path):
     await go_back_from_a_backup(opened, tmp_path, Till())
     async with opened("new", Till()) as (_, store):
         assert await store.propose(Till.add()) == 3
 
 
+@pytest.mark.soak
 async def test_going_back_from_a_backup_refuses_a_class_whose_replay_differs(opened, tmp_path):
     """No code hash covers the price."""
     prices = [1]
@@ -174,6 +176,7 @@ async def test_going_back_from_a_backup_refuses_a_class_whose_replay_differs(ope
         assert await store.propose(PricedTill.add()) == 3
 
 
+@pytest.mark.soak
 async def test_going_back_from_a_backup_lets_a_class_drop_an_attribute(opened, tmp_path):
     """The store's hash, which the record then lacks, must not pass for that attribute under a new name."""
 

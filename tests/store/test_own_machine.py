@@ -331,6 +331,7 @@ async def test_exactly_once_through_faults_and_snapshots(raft_cluster):
         assert all(node.statistics().snapshots.index for node in cluster.nodes.values())
 
 
+@pytest.mark.soak
 async def test_the_simulator_finds_a_wrong_snapshot_of_the_own_machine(raft_cluster):
     class Forgetful(Bank):
         def restore(self, state):

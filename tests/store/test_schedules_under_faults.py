@@ -157,6 +157,7 @@ def keep_lost_places(patch):
     patch.setattr(Place, "lose", lambda self: (self.is_left or not self.has_begun) and lose(self))
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("plant", "promise", "scene", "seed"),
     [

@@ -84,6 +84,7 @@ def full_disk(number, *, after=0):
         yield refused
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "number"), [(Counter, errno.ENOSPC), (Rows, errno.EDQUOT)])
 @pytest.mark.parametrize("earlier", [0, 1], ids=["first start", "restart"])

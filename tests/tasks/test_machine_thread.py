@@ -63,6 +63,7 @@ class Watched(trio_raft.StateMachine[int, int]):
         self.note("node_closed")
 
 
+@pytest.mark.soak
 def test_one_thread_for_life(config):
     """Every call runs in one thread, across nodes and Trio runs, and that thread ends with the machine."""
 

@@ -22,6 +22,7 @@ def cpu(monkeypatch):
         gc.enable()
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(
     ("has_own_machine", "worked", "collects", "cause"),
     [
@@ -77,6 +78,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.soak
 @pytest.mark.real_clock
 @pytest.mark.slow
 def test_first_calls_build_and_import_nothing(tmp_path, held_address):

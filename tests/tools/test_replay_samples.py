@@ -133,6 +133,7 @@ def test_rehearsal_with_the_same_class(name, tmp_path):
     assert contents == facts["contents"]
 
 
+@pytest.mark.gate_cases(4)
 @samples("databases")
 def test_rehearsal_with_the_same_migrations(name, tmp_path):
     facts = unpack_sample("databases", name, tmp_path)

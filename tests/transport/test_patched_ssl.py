@@ -76,6 +76,7 @@ def answer(listener, context):
             return error.reason
 
 
+@pytest.mark.gate_cases(2)
 @pytest.mark.real_clock
 @pytest.mark.slow
 @pytest.mark.parametrize(
