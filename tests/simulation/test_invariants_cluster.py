@@ -164,7 +164,6 @@ FAULTY: list[tuple[Callable[[pytest.MonkeyPatch], None], Deeds, str]] = [
 ]
 
 
-@pytest.mark.gate_cases(2)
 @pytest.mark.parametrize(("fault", "deeds", "rule"), FAULTY, ids=[fault.__name__ for fault, _, _ in FAULTY])
 def test_run_of_a_faulty_node(
     fault: Callable[[pytest.MonkeyPatch], None], deeds: Deeds, rule: str, monkeypatch: pytest.MonkeyPatch

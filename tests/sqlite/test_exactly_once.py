@@ -325,7 +325,6 @@ MISHAPS = {
 }
 
 
-@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("mishap", MISHAPS)
 async def test_a_file_that_may_be_torn_is_built_again(one_node, path, killed, mishap, caplog):
@@ -409,7 +408,6 @@ async def test_a_file_that_is_ahead_of_the_log_is_not_emptied(one_node, config, 
 # ------------------------------------------------------------------------------------ under a running node
 
 
-@pytest.mark.gate_cases(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "mistake", ["mv n1.db.old n1.db", "cp n1.db.old n1.db", "cp n1.db.vacuumed n1.db", "rm n1.db", "rm n1.db-wal"]
