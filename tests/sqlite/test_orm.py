@@ -260,6 +260,29 @@ def test_a_rollback_undoes_only_what_follows_the_first_use_or_the_last_commit():
         assert notes(shop) == ["before", "committed"]
 
 
+@pytest.mark.parametrize("kind", SHOPS)
+@pytest.mark.parametrize("begin", ["begin", "begin_nested"])
+@pytest.mark.parametrize("adds", [False, True])
+def test_a_failing_block_undoes_its_plain_sql(kind, begin, adds):
+    @step
+    def blocks(shop):
+        audit(shop, "before")
+        with getattr(shop.session, begin)():
+            audit(shop, "kept")
+        with suppress(KeyError), getattr(shop.session, begin)():
+            audit(shop, "undone")
+            if adds:
+                shop.session.add(Item(name="undone too"))
+                shop.session.flush()
+            raise KeyError
+        audit(shop, "after")
+        shop.session.commit()
+
+    shop = kind(":memory:")
+    shop.do(blocks)
+    assert notes(shop) == ["before", "kept", "after"]
+
+
 def test_a_rejection_after_a_commit_of_plain_sql_is_in_doubt_too():
     @step
     def rejects_late(shop):
