@@ -134,6 +134,15 @@ def test_a_titled_heading_is_refused_above_any_kind_of_undoing(up, down):
 
 
 @pytest.mark.parametrize(
+    "heading", ["-- Tear down", "-- TEAR-DOWN: drop the table", "/* Tearing down */", "-- 003 (tear down)"]
+)
+def test_tear_down_is_a_heading_only_above_an_undoing(heading):
+    with pytest.raises(MigrationFailed, match=r"down section.*line 2"):
+        migrated(f"create table u (n);\n{heading}\ndrop table u").rows(TABLES)
+    assert migrated("create table v (n)", f"create table u (n);\n{heading}\ndrop table v").rows(TABLES) == [("u",)]
+
+
+@pytest.mark.parametrize(
     "script",
     [
         "-- downgrade --\ndrop table if exists u;\n-- upgrade --\ncreate table u (n);",

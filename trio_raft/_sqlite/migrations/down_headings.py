@@ -12,6 +12,7 @@ script also has the heading of an up section, or if statements below it undo som
     has a title, as in "Down (users)" or "Undo for v3"   by any later statement
     is about the script, as "Revert the changes above"   by any later statement
     is another sentence, such as "Undo the new index"    by the next statement, and not in a way that is usual
+    says to "tear down" helpers or temporary things      never
 
 House rule: the refusal is a rule of the sixth format, this table one of the seventh, and both hold in each trial.  So a
 script that a cluster ran before still runs in each replay of its log.  A later release may refuse more only in the
@@ -44,8 +45,9 @@ _DOWN_WORDS = re.compile(rf"(({_FILLER}) )*(({_DOWN}) )+(({_FILLER}) )*")
 _NAME_OF_TOOL = re.compile(r"[+@][a-z-]+(?=[ :]+[a-z])")
 _TITLE = re.compile(r"(?<=[a-z])( *[:(]| +- ).*", re.DOTALL)
 _LEAD_IN = rf"{_FILLER}|to|for|on|in case of|how to|the|manual|optional|(if|when) (you )?(need|want) to"
-_UNDOING = rf"{_DOWN}|rolling back|reversal|reverting|reversing|undoing|downgrading|teardown"
-"""The words of a title.  Not "tear down", which more often tells the script to drop its helpers."""
+_UNDOING = rf"{_DOWN}|rolling back|reversal|reverting|reversing|undoing|downgrading|teardown|tear(ing)? down"
+"""The words of a title."""
+_TEARS_DOWN_HELPERS = re.compile(r"\btear(ing)? down .*\b(helpers?|temp|temporary|scratch) ")
 _DOWN_SENTENCE = re.compile(rf"(({_LEAD_IN}) )*({_DOWN}) (?!compat).*")
 _WHOLE_SCRIPT = r"procedures?|plan|instructions|commands|v|this|these|the|all|everything|above"
 _DOWN_PART = rf"(({_UNDOING}) )+(({_FILLER}|{_WHOLE_SCRIPT}) )*((for|of) .*)?"
@@ -133,7 +135,8 @@ def _line_of_titled_heading(text: str) -> int | None:
         said = _NAME_OF_TOOL.sub("", comment.text[:_MAX_HEADING_CHARS].lower())
         first, *others = map(_words_in, _END_OF_PART.split(said))
         has_title = _FIRST_PART.fullmatch(first) or any(map(_LATER_PART.fullmatch, others))
-        if not has_title and not _DOWN_SENTENCE.fullmatch(_words_in(said)):
+        words = _words_in(said)
+        if not (has_title or _DOWN_SENTENCE.fullmatch(words)) or _TEARS_DOWN_HELPERS.search(words):
             continue
         across = [each for each in undoings if each.earlier < comment.position <= each.later]
         is_note = comment.is_sql or comment.has_examples or _DENIAL.search(said)  # As in "Rollback: not possible".
