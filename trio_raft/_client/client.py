@@ -145,7 +145,8 @@ class Client(Generic[MachineT_co]):
         * NoLeader: no member could serve the call for ``timeouts.replication_stall_timeout``; the text says why.
         * TypeError, ValueError: the command cannot be encoded, or is too large.  But if the text says that the command
           was applied, it was, and only its result cannot be shown.
-        * NotDeployed, also a ValueError: some member's code lacks the command.  Try again after the deploy.
+        * NotDeployed, also a ValueError: some member's code lacks the command, or would read an argument as another
+          type.  Try again after the deploy.
         * HandshakeRefused: the members now belong to another cluster with the same id, or run on an old copy of
           their data; open a new client.  Or they run as another user, without certificates.
         * ValueError: the key belongs to another cluster.
@@ -208,8 +209,9 @@ class Client(Generic[MachineT_co]):
         calls.  One client may have 16,384 such queries, with ``limits.max_frame_body`` bytes and 65,536 topics in all.
 
         Raises Rejected if the state machine refuses the query; NoLeader and HandshakeRefused as ``propose`` does;
-        TypeError and ValueError if the query or the answer does not have the declared type, or if ``query`` fails; and
-        ValueError if too many queries wait.  Cancelled: no effect.
+        TypeError and ValueError if the query or the answer does not have the declared type, or if ``query`` fails;
+        NotDeployed if the member would read an argument as another type; and ValueError if too many queries wait.
+        Cancelled: no effect.
         """
         if misplaced:
             raise misplaced_error("query", question)

@@ -92,6 +92,8 @@ class Loan:
         """Claim the socket for a call, which only ``exchange`` or the client may then make.  False if unavailable."""
         if len(call.data) > self._largest or (call.asks == COMMAND and self.numbers is None):
             return False
+        if self.link.misreading(call.asks, call.data):
+            return False  # The usual way raises the error.
         # Unread data may say that the member is gone.  An unsent call is certainly not applied.
         if self.link.problem or self.has_data():
             return False

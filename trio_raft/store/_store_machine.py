@@ -58,6 +58,10 @@ class StoreMachine(PlainStore, MachineKind, Generic[OwnT_co]):
         super().__init__()
 
     @staticmethod
+    def _raft_program_in(machine: Any) -> Any:
+        return machine.own if isinstance(machine, StoreWithOwn) else machine
+
+    @staticmethod
     def _raft_query_locally(machine: Any, question: Any) -> Any:
         if machine.__class__ is StoreMachine:  # It runs no code of the program, which might change the decimal context.
             return machine.query(question)
