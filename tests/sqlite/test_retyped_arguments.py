@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager, nullcontext
 from dataclasses import field, make_dataclass
 from decimal import Decimal
-from typing import Any
+from typing import Any, TypedDict
 
 import pytest
 import trio
@@ -30,6 +30,10 @@ SETTINGS = ClusterSettings(size=1, max_clients=5)
 Line = make_dataclass("Line", [("price", str)])
 ExactLine = make_dataclass("Line", [("price", Decimal)])
 NotedLine = make_dataclass("Line", [("price", str), ("note", str, field(default=""))])
+
+
+class PlainLine(TypedDict):
+    price: str
 
 
 def shop(kind):
@@ -97,6 +101,9 @@ async def test_a_call_that_the_member_would_misread_is_refused(raft_cluster, mea
         (list[int], [2, 2], list[int] | None, [2, 2]),
         (list[int], [2, 2], Any, [2, 2]),
         (Line, Line("1"), NotedLine, NotedLine("1")),
+        (PlainLine, {"price": "1"}, Line, Line("1")),
+        (Line, Line("1"), PlainLine, {"price": "1"}),
+        (list[int], [2, 2], tuple[int, ...], (2, 2)),
         (list[int] | None, None, set[int] | None, None),
     ],
 )

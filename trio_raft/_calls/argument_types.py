@@ -25,6 +25,9 @@ from trio_raft._values.vocabulary import MALFORMED, Reading, Vocabulary
 MAX_BYTES, MAX_UNPACKED_BYTES = 32 << 10, 512 << 10
 """The size limits of a member's two vocabularies, compressed and not.  They must fit into the header of a frame."""
 
+_ALIKE = {"record": "dict", "model": "dict", "named tuple": "dict", "tuple": "list"}
+"""Types that hold the same values as another.  A deploy may swap them before it upgrades the clients."""
+
 
 class ArgumentTypes:
     """The vocabularies of one build's commands and queries."""
@@ -54,4 +57,6 @@ class ArgumentTypes:
         plain = plain_of(call)
         meant = Reading(self.commands if is_command else self.queries, plain)
         read = Reading(reader.commands if is_command else reader.queries, plain)
+        for reading in meant, read:
+            reading.found = {place: _ALIKE.get(name, name) for place, name in reading.found.items()}
         return "" if read.lack else read.misreading(meant) or meant.misreading(read)
