@@ -130,13 +130,13 @@ def time_plain_scripts(database: Path, copy: Path) -> dict[str, float]:
     return seconds
 
 
-async def measure(shop: Deployment) -> list[Row]:
-    """Return one row for each deploy."""
+async def measure(shop: Deployment, deploys: int) -> list[Row]:
+    """Deploy the first ``deploys`` of the scripts, and return one row for each."""
     plain = time_plain_scripts(shop.directory / "n1" / DATABASE, shop.directory / "plain.db")
     client = await shop.start("client", "sqlite_deploy_client.py")
     await client.ask(do="report", within=shop.timeout)  # The first calls also connect.
     rows: list[Row] = []
-    for number, migration in enumerate(SCRIPTS, start=1):
+    for number, migration in enumerate(list(SCRIPTS)[:deploys], start=1):
         await shop.deploy(number)
         figures = await client.ask(do="report", within=shop.timeout)
         errors = figures.pop("errors")
@@ -159,7 +159,7 @@ async def run(arguments: argparse.Namespace, directory: Path) -> None:
     rows: list[Row] = []
     for system in systems:
         async with open_shop(system, directory / system.name, arguments.megabytes) as shop:
-            rows += await measure(shop)
+            rows += await measure(shop, arguments.deploys)
     if arguments.json:
         print(json.dumps(rows))
     else:
@@ -170,6 +170,7 @@ def main() -> int:
     """Read the arguments and measure. Returns the exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=count, default=500, metavar="N", help="of the shop (default: %(default)s)")
+    parser.add_argument("--deploys", type=count, default=len(SCRIPTS), metavar="N", help="only the first N migrations")
     parser.add_argument("--baseline", type=Path, metavar="CHECKOUT", help="also measure this one, such as 0.13.0")
     parser.add_argument("--directory", type=writable_directory, help="needs room for 15 times the shop")
     parser.add_argument("--json", action="store_true", help="print the rows as one line of JSON")

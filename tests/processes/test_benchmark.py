@@ -497,13 +497,18 @@ async def test_class_start():
 
 @pytest.mark.soak
 @pytest.mark.usefixtures("warm_starts")
-async def test_sqlite_deploy():
-    """Each deploy has its row, and no call fails.  Only ``make soak`` has a baseline, whose processes are no forks."""
-    baselines = [f"--baseline={BENCHMARKS.parent}"] if SOAK else []
-    ended = await run_program(BENCHMARKS / "sqlite_deploy.py", *baselines, "--megabytes=1", "--json")
+@pytest.mark.parametrize(
+    ("options", "migrations"),
+    [
+        pytest.param([], ["add column", "create index", "backfill", "rename column"], id="alone"),
+        pytest.param([f"--baseline={BENCHMARKS.parent}", "--deploys=1"], ["add column"] * 2, id="baseline"),
+    ],
+)
+async def test_sqlite_deploy(options, migrations):
+    """Each deploy has its row, and no call fails.  A deploy starts three processes, so a baseline gets only one."""
+    ended = await run_program(BENCHMARKS / "sqlite_deploy.py", *options, "--megabytes=1", "--json")
     assert ended.status == 0, ended
-    migrations = ["add column", "create index", "backfill", "rename column"]
-    assert [row["migration"] for row in ended.last_json] == migrations * extent(1, 2)
+    assert [row["migration"] for row in ended.last_json] == migrations
     assert all(min(row["plain_s"], row["write_s"], row["read_s"]) > 0 for row in ended.last_json)
     assert not any(row["failed"] for row in ended.last_json), ended
 
@@ -577,11 +582,11 @@ async def test_beside_baseline(table, tmp_path, name, options, processes):
     package, imports = tmp_path / "trio_raft", tmp_path / "imports"
     shutil.copytree(BENCHMARKS.parent / "trio_raft", package)
     with (package / "__init__.py").open("a") as source:
-        source.write(f"with open({str(imports)!r}, 'a') as _file: _file.write('x')\n")
+        source.write(f"import os as _os\nwith open({str(imports)!r}, 'a') as _file: print(_os.getpid(), file=_file)\n")
     row = (await table(name, f"--baseline={tmp_path}", *options))[-1]
     assert (row.get("beside") or row["system"], row["goal"]) == (BASELINE, "≥ 0.95")
     assert row["figure"] == pytest.approx(row["ours"] / row["its"])
-    assert imports.read_text() == "x" * processes
+    assert len(set(imports.read_text().split())) == processes  # ``serve`` runs the package's ``__init__`` twice.
 
 
 @pytest.mark.soak
