@@ -9,6 +9,7 @@ import runpy
 import secrets
 import signal
 import sys
+import types
 from contextlib import suppress
 from pathlib import Path
 
@@ -34,6 +35,14 @@ def load(path):
     return runpy.run_path(str(path), {"trio_raft": trio_raft})["Points"]
 
 
+def load_as_module(path):
+    """A node hashes only a class whose module it can find, so only then does it refuse an edit."""
+    module = sys.modules["app"] = types.ModuleType("app")
+    vars(module).update(__file__=path, trio_raft=trio_raft)
+    exec(compile(Path(path).read_text(encoding="utf-8"), path, "exec"), vars(module))
+    return module.Points
+
+
 async def write(node, points, writer):
     """Each amount identifies its write, also across restarts."""
     while True:
@@ -54,9 +63,9 @@ async def write_through_outages(node, points, writer):
             await write(node, points, writer)
 
 
-async def serve(path, name, port, snapshots, role):
+async def serve(path, name, port, snapshots, role, accept_code=""):
     logging.basicConfig(handlers=[logging.StreamHandler(), logging.FileHandler(f"{name}.log")])
-    points = load(path)
+    points = load_as_module(path) if role == "store" else load(path)
     machine = points(f"{name}.db") if issubclass(points, trio_raft.ReplicatedSQLite) else points()
     if role == "store":
         machine = StoreMachine(machine)
@@ -67,6 +76,7 @@ async def serve(path, name, port, snapshots, role):
         data_directory=name,
         snapshots=SNAPSHOTS[snapshots],
         max_clients=10,
+        accept_code=accept_code,
     )
     with trio.open_signal_receiver(signal.SIGTERM) as signals:
         async with trio_raft.open_node(config, machine) as node, trio.open_nursery() as nursery:

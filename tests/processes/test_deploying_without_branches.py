@@ -86,6 +86,7 @@ class Cluster:
         self.stack = stack
         self.snapshots = "automatic"
         self.role = "idle"
+        self.accept_code = ""
         self.port = stack.enter_context(held_ports(3))[0]
         self.code = directory / "app.py"
         self.running = {}
@@ -93,11 +94,21 @@ class Cluster:
     async def start(self, source, names=NODES):
         self.code.write_text(source, encoding="utf-8")
         for name in names:
-            arguments = str(self.code), name, str(self.port), self.snapshots, self.role
-            program = start_program(Path(points_member.__file__), *arguments, directory=self.directory)
-            self.running[name] = await self.stack.enter_async_context(program)
+            self.running[name] = await self.stack.enter_async_context(self._program(name))
         for name in names:
             await self.running[name].wait_for_output("started")
+
+    def _program(self, name, **options):
+        arguments = str(self.code), name, str(self.port), self.snapshots, self.role, self.accept_code
+        return start_program(Path(points_member.__file__), *arguments, directory=self.directory, **options)
+
+    async def accept_refused_edit(self, source, name):
+        """Start a member that refuses this code.  All later starts get the ``accept_code`` that it names."""
+        self.code.write_text(source, encoding="utf-8")
+        named = re.compile(r'accept_code="(.+?)"')
+        async with self._program(name, with_errors=True) as refused:
+            await refused.wait_until(named.search)
+        self.accept_code = named.search(refused.output)[1]
 
     async def stop(self, names=NODES, number=signal.SIGTERM):
         for name in names:
@@ -286,6 +297,27 @@ async def test_beside_the_store_snapshots_replace_the_pause(cluster):
     await cluster.stop(number=signal.SIGKILL)  # An orderly close would hide a backup that took no snapshot.
     await cluster.start(new)
     await cluster.repeat("trio-raft migrate -d DIR", until_it_says="State version 2 is in force.")
+    await cluster.earn(2)
+    assert await cluster.total_after_a_disaster(new) == 25
+
+
+@pytest.mark.soak
+async def test_beside_the_store_an_accepted_edit_may_change_the_state(cluster):
+    """The members restart one at a time, and none runs the earlier call with the new code."""
+    new = PAUSED_CLASS + CLASS_TOTAL
+    [backup] = commands("Beside the store")
+    cluster.role = "store"
+    await cluster.start(FIRST_CLASS)
+    await cluster.earn(5)
+    for name in NODES:
+        await cluster.repeat("trio-raft status -d DIR", name, until_it_says="is healthy")
+        assert (await cluster.run(backup, name)).status == 0
+    for name in NODES:
+        await cluster.stop([name], signal.SIGKILL)
+        if not cluster.accept_code:
+            await cluster.accept_refused_edit(new, name)
+        await cluster.start(new, [name])
+        await cluster.repeat("trio-raft status -d DIR", name, until_it_says="is healthy")
     await cluster.earn(2)
     assert await cluster.total_after_a_disaster(new) == 25
 
