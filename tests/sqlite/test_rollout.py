@@ -79,6 +79,18 @@ class Cents(Ten):
         return self.db.execute("insert into sales (price) values (1000) returning price").fetchone()[0]
 
 
+class Receipts(Cents):
+    migrations = [*Cents.migrations, "create table receipts (number)"]
+
+
+class TidiedCents(Cents):
+    migrations = [*Cents.migrations, "delete from sales where price = 0"]
+
+
+class EurosAgain(Ten):
+    migrations = [*Cents.migrations, "update sales set price = price / 100"]
+
+
 class Tidied(Twelve):
     migrations = [*Ten.migrations, "delete from sales where price = 10"]
 
@@ -401,6 +413,75 @@ async def test_an_edit_beside_a_conversion_is_refused_and_never_runs_before_it()
         await trio.sleep(2)
         await sell(cluster, old)
         assert await cluster.nodes[old].query(Cents.prices()) == [1000, 1000]
+
+
+async def lead_with(cluster, release, members):
+    """Restart these members together, and return their leader."""
+    await cluster.kill(*members)
+    await cluster.deploy(release, *members)
+    await cluster.start(*members)
+    leader = await cluster.wait_leader()
+    await leader.propose(release.count())
+    return leader
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_an_edit_waits_for_its_conversion_also_in_a_further_release(is_compacted):
+    """The release before has the same commands, and has led without its tables.  (D3)"""
+
+    async def test():
+        async with shop() as (cluster, last, *others):
+            await cluster.kill(last)
+            for release in Cents, Receipts, Receipts:
+                leader = await lead_with(cluster, release, others)
+                with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
+                    await leader.propose(release.sell())
+                await trio.sleep(0.5)
+                for member in others if is_compacted else ():
+                    await cluster.nodes[member].snapshot()
+            await cluster.deploy(Receipts, last)
+            await cluster.start(last)
+            await trio.sleep(2)
+            await sell(cluster, last)
+            assert await cluster.nodes[last].query(Receipts.prices()) == [1000, 1000]
+
+    run(test, seed=1)
+
+
+@asynccontextmanager
+async def between_two_conversions(further):
+    """A leader with ``further``, and the tables of ``Cents``.  Only a learner has that release, and so cannot lead."""
+    async with shop() as (cluster, last, *others):
+        await cluster.nodes[last].transfer_leadership(others[0])
+        await cluster.nodes[others[0]].add_member(last, f"{last}:1", voter=False)
+        await trio.sleep(1)
+        await cluster.kill(last)
+        await lead_with(cluster, Cents, others)
+        leader = await lead_with(cluster, further, others)
+        await cluster.deploy(Cents, last)
+        await cluster.start(last)
+        yield cluster, leader, last
+
+
+@simulated
+async def test_an_edit_runs_once_its_own_conversion_has():
+    """(D3)"""
+    async with between_two_conversions(TidiedCents) as (cluster, leader, last):
+        await trio.sleep(2)
+        await leader.propose(TidiedCents.sell())
+        assert await cluster.nodes[last].query(Cents.prices()) == [1000, 1000]
+
+
+@simulated
+async def test_earlier_code_that_comes_back_waits_for_the_conversion_back():
+    """(D3)"""
+    async with between_two_conversions(EurosAgain) as (cluster, leader, last):
+        cluster.expect_failure(last, ConfigurationError)
+        await trio.sleep(2)
+        assert cluster.invariants.truth.committed[-1].version == Cents.state_version
+        with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
+            await leader.propose(EurosAgain.sell())
 
 
 @simulated

@@ -1,6 +1,7 @@
 """This module holds what a running node knows about builds.  The rest of the node reaches it as ``Server.deploys``."""
 
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, NoReturn
 
 import trio
@@ -53,15 +54,19 @@ class Deploys:
         self._logged_at_start = self.logged.ranges()
         self.began_unedited = bool(self._server.versions.tables.converts_from) and not self.converts_from
 
-    def unguarded_edits(self) -> frozenset[str]:
-        """The commands and hooks that may expect a version that is not in force: edited or new, without a branch."""
-        build = self.build
-        earlier = self.logged.newest(below_version=build.state_version) if self._server.versions.is_ahead else Build()
-        if not earlier.methods:
-            return frozenset()
-        edit = build.conflict_with(earlier)
-        added = [name for name, each in build.methods.items() if name not in earlier.methods and not each.branches]
-        return frozenset([*added, *(edit.names if edit else ())]) - self._unedited()
+    def unguarded_edits(self) -> dict[str, int]:
+        """The commands and hooks that are edited or new without a branch, each with the version that it may expect.
+
+        That is the version of the last build that has edited it.  None of these versions is in force.
+        """
+        tables = self._server.versions.tables.converts_from
+        expected: dict[str, int] = {}
+        for earlier, build in pairwise(reversed([self.build, *self.logged.replaced_by(self.build)])):
+            edit = build.conflict_with(earlier)
+            added = [name for name, each in build.methods.items() if name not in earlier.methods and not each.branches]
+            names = {*added, *(edit.names if edit else ())} - self._unedited(build, max(earlier.state_version, tables))
+            expected |= dict.fromkeys(names, build.state_version)
+        return expected
 
     @property
     def converts_from(self) -> int:
@@ -70,19 +75,18 @@ class Deploys:
         It then differs from another build only by other deploys, such as one that has missed a member.
         """
         version = self._server.versions.tables.converts_from
-        if not version or not (earlier := self._builds_on_tables()):
+        if not version or not (earlier := self._builds_of(version)):
             return version
         edits = {name for each in earlier if (edit := self.build.conflict_with(each)) for name in edit.names}
-        is_unedited = not self.build.conflict_with(earlier[-1]) or edits <= self._unedited()
+        is_unedited = not self.build.conflict_with(earlier[-1]) or edits <= self._unedited(self.build, version)
         return 0 if is_unedited else version
 
-    def _unedited(self) -> set[str]:
-        """The commands and hooks whose very code a leader has had on the tables that await a conversion."""
-        return {name for each in self._builds_on_tables() for name in self.build.alike(each.methods)}
+    def _unedited(self, build: Build, version: int) -> set[str]:
+        """The commands and hooks of ``build`` whose very code a leader of this version has had."""
+        return {name for each in self._builds_of(version) for name in build.alike(each.methods)}
 
-    def _builds_on_tables(self) -> list[Build]:
-        """The builds that have led with the tables that await a conversion, oldest first."""
-        version = self._server.versions.tables.converts_from
+    def _builds_of(self, version: int) -> list[Build]:
+        """The builds of this version that have led, oldest first."""
         builds = [each.build for each in (*self._logged_at_start, *self.logged.ranges())]
         return [each for each in builds if each.methods and each.state_version == version]
 

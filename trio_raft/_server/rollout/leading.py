@@ -45,7 +45,7 @@ class _Leading:
         rollout = self._rollout
         rollout.differences.forget()
         await self._wait_until_applied(self._leadership.no_op_index)
-        rollout.withheld = frozenset() if server.versions.only_adds else server.deploys.unguarded_edits()
+        rollout.withheld = {} if server.versions.only_adds else server.deploys.unguarded_edits()
         while True:
             while self._leadership.transfer is not None or self._leadership.gate.is_in_trial:
                 await server.change_lot.park()

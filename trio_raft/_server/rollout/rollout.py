@@ -35,8 +35,8 @@ class Rollout:
         """The last deploy among the applied entries.  The machine's thread sets it."""
         self.last_calls: dict[str, float] = {}
         """The log time of each method's last applied entry, in seconds.  The machine's thread sets them."""
-        self.withheld = frozenset[str]()
-        """The methods that this member must not run while its migration waits (D3)."""
+        self.withheld: dict[str, int] = {}
+        """The methods that this member must not run while its migration waits, with the version of each (D3)."""
         self.caught_up_at = LogIndex(0)
         """For a leader: what a follower must have applied, so that it could take over without delay."""
         self.handovers = rules.Handovers(server.config.timeouts.election_timeout)
@@ -132,7 +132,8 @@ class Rollout:
 
     def withholds(self, method: str) -> bool:
         """Must this leader refuse the command or skip the hook (D3)?  Any thread may ask."""
-        return method in self.withheld and self._server.lacks_migrations
+        server = self._server
+        return self.withheld.get(method, 0) > server.versions.reached(server.state.last_applied)
 
     # ------------------------------------------------------------------------------------ a follower
 
