@@ -290,6 +290,23 @@ async def test_an_invariant_gets_only_machines_with_tables(raft_cluster):
         await cluster.client().propose(NewBank.transfer(2, 0, 1, 1))
 
 
+@pytest.mark.slow
+def test_the_final_wait_for_a_rollback_uses_none_of_the_time_limit():
+    class Clearing(Notes):
+        @command
+        def clear(self) -> None:
+            self.db.execute("delete from notes")
+
+    async def scenario():
+        began = trio.current_time()
+        async with running_cluster(Notes, ClusterSettings(time_limit=12)) as cluster:
+            await cluster.wait_leader()
+            await cluster.deploy(Clearing, "n1", orderly=True)
+        return trio.current_time() - began
+
+    assert run(scenario, seed=1) > 12
+
+
 def open_connections():
     found = set()
     for each in gc.get_objects():
