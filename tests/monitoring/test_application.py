@@ -17,6 +17,7 @@ from starlette.routing import Mount
 import trio_raft
 from tests.aio import support as with_asyncio
 from tests.monitoring.support import Notes, client_of, web_of
+from tests.replicated.doubts import lead
 from tests.support.manual import blocks
 from tests.sync.support import plain_node
 from trio_raft import monitoring
@@ -227,6 +228,38 @@ async def test_shows_no_value_that_a_failed_migration_quotes(raft_cluster):
         answer = await client_of(monitoring.application(node)).get("/status")
         assert "migration_failed" in answer.text
         assert "hunter2" not in answer.text
+
+
+@pytest.mark.slow
+async def test_shows_no_value_that_the_error_of_a_fenced_follower_quotes(raft_cluster):
+    def keys(path_of):
+        class Keys(trio_raft.ReplicatedSQLite):
+            migrations = ["create table keys (key)"]
+
+            def connection_opened(self, db):
+                db.create_function("path_of", 1, path_of, deterministic=True)
+
+            @trio_raft.command
+            def put(self, key: str) -> None:
+                self.db.execute("insert into keys values (json_extract('{}', path_of(?)))", (key,))
+
+        return Keys
+
+    right, wrong = keys("$.{}".format), keys(str)
+    async with raft_cluster(right) as cluster:
+        cluster.expect_divergence()
+        await cluster.wait_leader()
+        await cluster.deploy(wrong, "n2", orderly=True)
+        leader = await lead(cluster, "n1")
+        await leader.propose(right.put("hunter2"))
+        await trio.sleep(1)
+        assert "hunter2" in str((await leader.status()).problems)
+        for node in (leader, cluster.nodes["n2"]):
+            web = client_of(monitoring.application(node))
+            assert "it is fenced" in (await web.get("/status")).text
+            for route in LIVE_ROUTES:
+                assert "hunter2" not in (await web.get(route)).text
+        await cluster.deploy(right, "n2", orderly=True)
 
 
 @pytest.mark.soak

@@ -1,7 +1,7 @@
 """Builds the JSON body of the HTTP route ``/status``.
 
-House rule: it shows none of the application's data.  An exception from a state machine may quote keys, values or
-commands, so texts that may quote one are replaced.
+House rule: it shows none of the application's data.  An exception from a state machine or from SQLite may quote keys,
+values or commands, so texts that may quote one are replaced.
 """
 
 import json
@@ -21,6 +21,7 @@ _PROBLEM_TEXTS = {
     "snapshot_failed": "a snapshot failed",
     "digest_failed": "its state cannot be compared, because state_digest failed",
     "migration_failed": "a migration failed",
+    "fenced": "it is fenced, and serves no calls",
     "loop_blocked": "a call blocked its event loop",
     "replication_stalled": "it answers heartbeats, but stores no new entries",
 }
@@ -48,6 +49,8 @@ def _text_of(event: events.Event) -> str:
             text = _PROBLEM_TEXTS["snapshot_failed"]
         case events.DigestFailed():
             text = _PROBLEM_TEXTS["digest_failed"]
+        case events.Fenced():
+            text = "is fenced, and serves no calls"
         case events.LoopBlocked():
             text = f"a call blocked the event loop for {event.seconds:.3f} s"
         case events.BadInput():
