@@ -53,6 +53,34 @@ def test_a_down_section_does_not_run(tool):
     assert next_migration([script], models_with()) == ""
 
 
+@pytest.mark.parametrize(
+    "script",
+    [
+        "-- +goose Down\n{down};\n-- +goose Up\n{up};",
+        "-- migrate:up\nselect 1\n-- migrate:down\n{down};\n-- migrate:up\n{up};\n-- migrate:down\n{down};",
+        "{up}; --- migrate: down transaction:false\r\n{down};",
+        "-- migrate:up\n-- migrate: down to one table\n{up};",
+        "/*\n-- +goose Down\n*/ select '\n-- +goose Down\n'; {up};",
+        "pragma foreign_keys = on; -- It's needed.\n-- Up\n{up};\n-- Down\n{down};\n-- Up\n{down};",
+        "-- Up\nselect 1; -- down\n{up};",
+        "-- migrate:up\nselect 1;\n-- up\nselect 2;\n-- down\n{up};",
+    ],
+)
+def test_the_recipe_runs_the_sections_that_a_database_runs(script):
+    class Sections(ReplicatedSQLite):
+        migrations = [script.format(up="create table kept (id integer)", down="create table skipped (id integer)")]
+
+        @query
+        def tables(self) -> list[str]:
+            rows = self.db.execute("select name from sqlite_master where name in ('kept', 'skipped')")
+            return [name for (name,) in rows]
+
+    assert Sections(":memory:").tables() == ["kept"]
+    models = MetaData()
+    Table("kept", models, Column("id", Integer))
+    assert next_migration(Sections.migrations, models) == ""
+
+
 def release(earlier, models):
     class Teams(ReplicatedSQLite):
         migrations = [*earlier, next_migration(earlier, models)]
