@@ -244,7 +244,13 @@ def error_of(capsys):
     return shown["error"]["type"]
 
 
-@pytest.mark.parametrize("line", ["stauts --json", "get --json", "status --timeout x --js", "put a -----BEGIN --json"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("stauts --json", "get --json", "status --timeout x --js", "put a -----BEGIN --json"),
+        *("backup ./- --json --wrong", "put backup - --json --wrong"),
+    ],
+)
 @pytest.mark.usefixtures("shared_parser")
 def test_a_usage_error_is_json(capsys, line):
     assert (run(line), error_of(capsys)) == (2, "UsageError")
@@ -253,6 +259,17 @@ def test_a_usage_error_is_json(capsys, line):
 @pytest.mark.parametrize("line", ["lock -- tool --json", "serve --j"])
 def test_other_arguments_do_not_ask_for_json(capsys, line):
     assert (run(line), capsys.readouterr().out) == (2, "")
+
+
+@pytest.mark.parametrize(
+    "line", ["backup - --json --wrong", "--json backup -", "snapshot save a /dev/stdout --json --wrong"]
+)
+@pytest.mark.usefixtures("shared_parser")
+def test_a_usage_error_stays_out_of_a_piped_backup(capsys, line):
+    assert run(line) == 2
+    shown = capsys.readouterr()
+    assert shown.out == ""
+    assert '{"ok": false, "error": {"type": "UsageError"' in shown.err
 
 
 def failing(error):
@@ -266,6 +283,14 @@ def failing(error):
 def test_an_interruption_is_json(capsys, monkeypatch, error):
     monkeypatch.setattr(commands, "log", failing(error))
     assert (run("log inspect a --json"), error_of(capsys)) == (130, "Interrupted")
+
+
+def test_an_interruption_stays_out_of_a_piped_backup(capsys, monkeypatch):
+    monkeypatch.setattr(commands, "snapshot_save", failing(KeyboardInterrupt()))
+    assert run("snapshot save a - --json") == 130
+    shown = capsys.readouterr()
+    assert shown.out == ""
+    assert '{"ok": false, "error": {"type": "Interrupted"' in shown.err
 
 
 def test_a_bug_is_json_and_keeps_its_traceback(capsys, monkeypatch):
