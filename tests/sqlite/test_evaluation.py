@@ -444,6 +444,17 @@ def test_a_new_leader_is_cancelled_while_it_holds_commands_that_were_returned_to
     simulated(story)
 
 
+async def make_states_differ(cluster):
+    """Give each member another state, so that the next comparison finds a tie.  Returns n1, which leads."""
+    cluster.expect_divergence()
+    await cluster.wait_leader()
+    for fee, name in enumerate(["n2", "n3"], 1):
+        await cluster.deploy(doubts.ledger(fee=fee), name, orderly=True)
+    leader = await doubts.lead(cluster, "n1")
+    await doubts.pay(leader, 10)
+    return leader
+
+
 @pytest.mark.slow
 def test_a_leader_refuses_its_accepted_commands_in_a_tie():
     """It may not run them, and a tie lasts until the operator ends it."""
@@ -451,12 +462,7 @@ def test_a_leader_refuses_its_accepted_commands_in_a_tie():
     async def main():
         settings = attrs.evolve(doubts.WITH_LOG, limits=trio_raft.Limits(apply_batch_entries=1))
         async with running_cluster(doubts.ledger(), doubts.left_in_doubt(settings)) as cluster:
-            cluster.expect_divergence()
-            await cluster.wait_leader()
-            for fee, name in enumerate(["n2", "n3"], 1):
-                await cluster.deploy(doubts.ledger(fee=fee), name, orderly=True)
-            leader = await doubts.lead(cluster, "n1")
-            await doubts.pay(leader, 10)
+            leader = await make_states_differ(cluster)
             *_, last = [leader.submit_nowait(type(leader.machine).pay(1)) for _ in range(1000)]
             await leader.verify()
             with trio.fail_after(10), pytest.raises(trio_raft.NoLeader, match="no majority"):
@@ -469,12 +475,7 @@ def test_a_leader_refuses_its_accepted_commands_in_a_tie():
 def test_a_follower_that_has_not_heard_of_a_tie_passes_on_the_leaders_refusal(monkeypatch):
     async def main():
         async with running_cluster(doubts.ledger(), doubts.left_in_doubt(doubts.WITH_LOG)) as cluster:
-            cluster.expect_divergence()
-            await cluster.wait_leader()
-            for fee, name in enumerate(["n2", "n3"], 1):
-                await cluster.deploy(doubts.ledger(fee=fee), name, orderly=True)
-            leader = await doubts.lead(cluster, "n1")
-            await doubts.pay(leader, 10)
+            leader = await make_states_differ(cluster)
             await leader.verify()
             monkeypatch.setattr(cluster.nodes["n2"]._server.trust, "require_answering", lambda: None)
             with trio.fail_after(10), pytest.raises(trio_raft.NoLeader, match="no majority"):
