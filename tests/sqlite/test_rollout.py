@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 
 import attrs
+import msgpack
 import pytest
 import trio
 
@@ -10,6 +11,8 @@ import trio_raft
 from tests.sqlite.rollout_mutants import ROLLOUT_MUTANTS
 from trio_raft import ConfigurationError, NotDeployed, command, query
 from trio_raft._cli.cluster.output import _build_lines
+from trio_raft._runtime.environment import Worker
+from trio_raft._server.deploys import logged_builds
 from trio_raft._server.rollout import problems, rules
 from trio_raft._server.rollout.rules import Rank
 from trio_raft._types.agreement import Deploy
@@ -89,6 +92,14 @@ class TidiedCents(Cents):
 
 class EurosAgain(Ten):
     migrations = [*Cents.migrations, "update sales set price = price / 100"]
+
+
+class WithColumn(Ten):
+    migrations = Taxed.migrations
+
+
+class PostponedCents(Cents):
+    migrations = [*WithColumn.migrations, Cents.migrations[-1]]
 
 
 class Tidied(Twelve):
@@ -445,6 +456,65 @@ def test_an_edit_waits_for_its_conversion_also_in_a_further_release(is_compacted
             await trio.sleep(2)
             await sell(cluster, last)
             assert await cluster.nodes[last].query(Receipts.prices()) == [1000, 1000]
+
+    run(test, seed=1)
+
+
+@simulated
+async def test_an_edit_waits_for_a_conversion_that_an_addition_has_overtaken():
+    """``Cents`` has led with the same version as the present tables, but never on them.  (D3)"""
+    async with shop() as (cluster, last, *others):
+        await cluster.kill(last)
+        for release in Cents, Ten, WithColumn, PostponedCents:
+            leader = await lead_with(cluster, release, others)
+        with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
+            await leader.propose(PostponedCents.sell())
+
+
+async def sell_after_snapshots(cluster, members):
+    """Sell on these members, once only a snapshot tells them of the earlier builds."""
+    await trio.sleep(0.5)
+    for member in members:
+        await cluster.nodes[member].snapshot()
+    leader = await lead_with(cluster, Receipts, members)
+    await leader.propose(Receipts.sell())
+
+
+@simulated
+async def test_a_new_member_that_is_elected_while_it_restores_passes_on_the_earlier_builds():
+    """(D3)"""
+    async with shop() as (cluster, last, *others):
+        await cluster.kill(last)
+        for release in Cents, Receipts:
+            leader = await lead_with(cluster, release, others)
+        await leader.snapshot()
+        new = await cluster.start_new()
+        cluster.workers[new].stall(8, Worker.MACHINE)
+        await leader.add_member(new, f"{new}:1", voter=True)
+        await cluster.kill(*others)
+        await trio.sleep(2)
+        await cluster.start(*others)
+        assert (await cluster.wait_leader()).node_id == new
+        assert cluster.nodes[new].statistics().snapshots.restoring
+        await trio.sleep(8)
+        with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
+            await sell_after_snapshots(cluster, [*others, new])
+
+
+@pytest.mark.slow
+def test_a_name_with_too_many_builds_keeps_the_one_with_the_present_tables(monkeypatch):
+    """A snapshot's header has no room for more.  (D3)"""
+    monkeypatch.setattr(logged_builds, "MAX_NAME_BYTES", 0)
+
+    async def test():
+        async with shop() as (cluster, last, *others):
+            await cluster.kill(last)
+            for release in Cents, Receipts:
+                leader = await lead_with(cluster, release, others)
+            name = msgpack.unpackb(leader._server.deploys.logged.own_name())
+            assert [version for version, *_ in name] == [Receipts.state_version, Ten.state_version]
+            with pytest.raises(NotDeployed, match="the new code of sell cannot run"):
+                await sell_after_snapshots(cluster, others)
 
     run(test, seed=1)
 

@@ -86,9 +86,14 @@ class Deploys:
         return {name for each in self._builds_of(version) for name in build.alike(each.methods)}
 
     def _builds_of(self, version: int) -> list[Build]:
-        """The builds of this version that have led, oldest first."""
-        builds = [each.build for each in (*self._logged_at_start, *self.logged.ranges())]
-        return [each for each in builds if each.methods and each.state_version == version]
+        """The builds of this version that have led, oldest first, from the last that had to wait for it.
+
+        One that has waited earlier may have had another migration, which was taken back.
+        """
+        ranges = (*self._logged_at_start, *self.logged.ranges())
+        found = [each for each in ranges if each.build.methods and each.build.state_version == version]
+        first = max((number for number, each in enumerate(found) if each.began_ahead), default=0)
+        return [each.build for each in found[first:]]
 
     async def on_refused_replay(self, last: int) -> None:
         """The replay up to entry ``last`` differs.  If this build was only assumed to have logged it, it has not."""
