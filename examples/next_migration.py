@@ -3,9 +3,8 @@
 Alembic runs on a scratch database, so that it can reflect and rebuild a table, which ``alembic upgrade --sql`` cannot.
 """
 
-import re
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from copy import copy
 from uuid import uuid4
@@ -15,31 +14,22 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations, ops
 from sqlalchemy import Column, MetaData, create_engine
 
-QUOTE_OR_COMMENT = re.compile(r"""(?s)'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\r\n]*|/\*.*?\*/""")
-MARKER = re.compile(r"(?i)--+\s*(?:\+goose\s+|\+migrate\s+|migrate:|migrate:\s+(?=\w+(?:\s+\w+:\w+)*\s*$))(up|down)\b")
-PLAIN_MARKER = re.compile(r"(?i)--\s*(up|down)\s*")
-PREAMBLE = re.compile(r"(?i)(?:[\s;]|(?:pragma|begin)\b[^;]*+)*+")
+import trio_raft
+
+ORDINARY_TABLES = """
+    select sql from sqlite_master
+    where type in ('table', 'index') and name not glob 'sqlite_*' and tbl_name not glob '_trio_raft*'
+    and tbl_name in (select name from pragma_table_list where type = 'table') order by type desc
+"""
 
 
-def up_sections(script: str) -> Iterator[str]:
-    """The parts of a script that a node runs, by the rules in the docstring of ``ReplicatedSQLite``."""
-    start, is_up, has_plain_up = 0, True, False
-    for token in QUOTE_OR_COMMENT.finditer(script):
-        marker = MARKER.match(token[0])
-        if plain := PLAIN_MARKER.fullmatch(token[0]):
-            before = script[: token.start()]
-            if before.rpartition("\n")[2].strip():
-                continue  # It only comments on the SQL in its line.
-            if plain[1].lower() == "up":
-                has_plain_up |= bool(PREAMBLE.fullmatch(QUOTE_OR_COMMENT.sub(" ", before)))
-            elif has_plain_up:
-                marker = plain
-        if marker:
-            if is_up:
-                yield script[start : token.start()]
-            start, is_up = token.end(), marker[1].lower() == "up"
-    if is_up:
-        yield script[start:]
+def schema_after(scripts: Sequence[str]) -> str:
+    """The SQL of the tables and indexes that a node has after these scripts.  Alembic knows no virtual tables."""
+
+    class Migrated(trio_raft.ReplicatedSQLite):
+        migrations = scripts
+
+    return "\n;".join(sql for (sql,) in Migrated(":memory:").db.execute(ORDINARY_TABLES))
 
 
 def standalone(change: ops.MigrateOperation) -> ops.MigrateOperation:
@@ -60,8 +50,7 @@ def standalone(change: ops.MigrateOperation) -> ops.MigrateOperation:
 def next_migration(migrations: Sequence[str], models: MetaData) -> str:
     found = [] if migrations else ["pragma foreign_keys = on"]
     with closing(sqlite3.connect(":memory:")) as db:
-        ups = [section for script in migrations for section in up_sections(script)]
-        db.executescript("\n;".join([*ups, "pragma foreign_keys = off"]))
+        db.executescript(schema_after(migrations))
         with create_engine("sqlite://", creator=lambda: db).connect() as scratch:
             context = MigrationContext.configure(scratch)
             upgrade = produce_migrations(context, models).upgrade_ops

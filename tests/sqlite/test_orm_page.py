@@ -57,28 +57,25 @@ def test_a_down_section_does_not_run(tool):
     "script",
     [
         "-- +goose Down\n{down};\n-- +goose Up\n{up};",
-        "-- migrate:up\nselect 1\n-- migrate:down\n{down};\n-- migrate:up\n{up};\n-- migrate:down\n{down};",
-        "{up}; --- migrate: down transaction:false\r\n{down};",
-        "-- migrate:up\n-- migrate: down to one table\n{up};",
         "/*\n-- +goose Down\n*/ select '\n-- +goose Down\n'; {up};",
-        "pragma foreign_keys = on; -- It's needed.\n-- Up\n{up};\n-- Down\n{down};\n-- Up\n{down};",
-        "-- Up\nselect 1; -- down\n{up};",
-        "-- migrate:up\nselect 1;\n-- up\nselect 2;\n-- down\n{up};",
+        "-- Up\n{up};\n-- Down\n{down};",
     ],
 )
 def test_the_recipe_runs_the_sections_that_a_database_runs(script):
-    class Sections(ReplicatedSQLite):
-        migrations = [script.format(up="create table kept (id integer)", down="create table skipped (id integer)")]
-
-        @query
-        def tables(self) -> list[str]:
-            rows = self.db.execute("select name from sqlite_master where name in ('kept', 'skipped')")
-            return [name for (name,) in rows]
-
-    assert Sections(":memory:").tables() == ["kept"]
     models = MetaData()
     Table("kept", models, Column("id", Integer))
-    assert next_migration(Sections.migrations, models) == ""
+    script = script.format(up="create table kept (id integer)", down="create table skipped (id integer)")
+    assert next_migration([script], models) == ""
+
+
+def test_a_full_text_table_stays():
+    first = next_migration([], models_with())
+    search = """
+        create virtual table notes using fts5 (text);
+        create trigger noted after insert on hero begin insert into notes values ('a hero'); end;
+    """
+    assert next_migration([first, search], models_with()) == ""
+    assert "notes" not in next_migration([first, search], models_with(Column("city", String, unique=True)))
 
 
 def release(earlier, models):
