@@ -11,6 +11,7 @@ import pytest
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.slow,
+    pytest.mark.real_clock,
     pytest.mark.skipif(not importlib.util.find_spec("cosmic_ray"), reason="needs the extra test-mutate"),
 ]
 
