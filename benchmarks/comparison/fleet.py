@@ -257,7 +257,6 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
         return by_round(rows, "value", system=system, load=figure.load)
 
     def row(figure: Figure, beside: str, theirs: dict[object, float]) -> Row:
-        theirs = {number: value for number, value in theirs.items() if value}
         figures = side_by_side(values(STORE.name, figure), theirs)
         return {"load": figure.load, "beside": beside if theirs else None, **figures}
 

@@ -23,7 +23,7 @@ from .interleaving import Plan, Results, Turn, one_round
 from .machine import Meter, resident_bytes
 from .outside import client_address, leader_address
 from .systems import BASELINE, EXTRA_SECONDS, PROGRAMS, STORE
-from .tables import Row, by_round, median, side_by_side
+from .tables import Row, by_round, side_by_side
 
 LOADS = ("idle", "due", "limit")
 DEFAULT_LOADS = ("idle", "due")
@@ -263,9 +263,7 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
         if not ours:
             continue
         row: Row = {"load": figure.load, "beside": beside if theirs else None}
-        row |= side_by_side(ours, {number: value for number, value in theirs.items() if value})
-        if row["figure"] is None:
-            row["its"] = median([*theirs.values()])
+        row |= side_by_side(ours, theirs)
         if figure.limit == 0:
             row["ours"] = max(ours.values())  # A median would hide a failure.
         table.append(with_goal(figure, row))

@@ -17,7 +17,7 @@ from .children import Answer, BenchmarkFailed, Child, deadline, run_child
 from .interleaving import Plan, Turn
 from .machine import peak_resident_bytes, reset_peak_resident_bytes, written_bytes
 from .systems import EXTRA_SECONDS
-from .tables import Row, by_round, median, side_by_side, yes_or_no
+from .tables import Row, by_round, side_by_side, yes_or_no
 
 MEBIBYTE = 1 << 20
 VALUE_BYTES = 1000
@@ -137,10 +137,8 @@ def summarise(rows: Sequence[Row]) -> list[Row]:
             row: Row = {
                 "what": f"{size:,} MiB, {what}",
                 "beside": f"{sizes[0]:,} MiB" if smallest else None,
-                **side_by_side(ours, {number: value for number, value in smallest.items() if value}),
+                **side_by_side(ours, smallest),
             }
-            if row["figure"] is None:
-                row["its"] = median([*smallest.values()])
             if row["figure"] is not None and (what.endswith(PEAK) or what == f"load: {WRITTEN}"):
                 row |= {"goal": f"≤ {GROWTH_GOAL}", "met": yes_or_no(float(row["figure"]) <= GROWTH_GOAL)}
             table.append(row)

@@ -49,6 +49,8 @@ MESSAGES = ("frozen", "mutable")
 PAIRS = 5
 """Of turns in a round, with and without subscribers."""
 IDLE_PAIRS = 3
+MIN_IDLE_SECONDS = 1
+"""Of a turn. Between two heartbeats, an idle leader uses no CPU time at all."""
 BASELINE_PAIRS = 15
 
 LEAST_WITH_SUBSCRIBERS = 0.7
@@ -117,7 +119,7 @@ async def _measure_idle(plan: Plan, turn: Turn) -> None:
         await _subscribe(turn, subscribers)
         await trio.sleep(plan.seconds / 4)
         meter = Meter(turn.cluster.processes().values())
-        await trio.sleep(plan.seconds)
+        await trio.sleep(max(plan.seconds, MIN_IDLE_SECONDS))
         spent = meter.read()
         used = spent.by_process[turn.cluster.processes()[turn.leader]]
         return {"cpu_ms_per_second": 1000 * used / spent.seconds, "others_percent": 100 * spent.others_share}

@@ -42,9 +42,10 @@ def by_round(rows: Sequence[Row], figure: str, **labels: object) -> dict[object,
 def side_by_side(ours: Mapping[object, float], theirs: Mapping[object, float]) -> Row:
     """Two figures of the round with the median ratio, so that they agree with it, and the spread of the ratios.
 
-    Of two middle rounds, the one with the lower ratio counts. Without a common round, each figure is its own median.
+    Of two middle rounds, the one with the lower ratio counts. A round in which theirs is 0 has no ratio. Without any
+    ratio, each figure is its own median.
     """
-    ratios = {number: value / theirs[number] for number, value in ours.items() if number in theirs}
+    ratios = {number: value / theirs[number] for number, value in ours.items() if theirs.get(number)}
     row: Row = {**spread([*ratios.values()]), "rounds": len(ours or theirs)}
     if not ratios:
         return {"ours": median([*ours.values()]), "its": median([*theirs.values()]), **row}

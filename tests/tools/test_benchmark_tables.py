@@ -33,6 +33,13 @@ def test_both_figures_agree_with_their_ratio(rounds: int) -> None:
     assert (row["ours"], row["its"], row["figure"]) == (90, 100, 0.9)
 
 
+def test_a_round_beside_zero_has_no_ratio() -> None:
+    row = side_by_side({1: 0, 2: 6}, {1: 4, 2: 0})
+    assert (row["ours"], row["its"], row["figure"], row["highest"]) == (0, 4, 0, 0)
+    row = side_by_side({1: 6}, {1: 0})
+    assert (row["ours"], row["its"], row["figure"]) == (6, 0, None)
+
+
 def test_clients_ratio_is_within_a_pair() -> None:
     """The verdict is on the median of the ratios within each pair of turns. A turn without its partner has no ratio."""
     rows: list[Row] = [
