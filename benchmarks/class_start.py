@@ -1,12 +1,13 @@
 """Measures the CPU time of a process that opens a node with a class and closes it, beside another checkout.
 
-The checkouts take turns. One program is the README's counter. The other has 10,000 lines, and its commands reach nearly
-all of them, which is the worst case for their code hashes. The ratio is the median of the rounds.
+The checkouts take turns. One program is the README's counter. The large one has 10,000 lines, and its commands reach
+nearly all of them, which is the worst case for their code hashes. The ratio is the median of the rounds.
 """
 
 import argparse
 import compileall
 import json
+import math
 import os
 import random
 import resource
@@ -21,6 +22,7 @@ from comparison.program import count
 from comparison.tables import Row, print_table
 
 CHECKOUT = Path(__file__).resolve().parents[1]
+PROGRAMS = ("counter", "large")
 
 COUNTER = """
 import trio_raft
@@ -74,8 +76,10 @@ with socket.socket() as holder:
 """
 
 
-def large_program(commands: int = 200, helpers: int = 800) -> str:
-    """Return a module whose commands call helpers, which call each other."""
+def large_program(lines: int) -> str:
+    """Return a module of about this length, whose commands call helpers, which call each other."""
+    commands = math.ceil(lines / (COMMAND + 4 * HELPER).count("\n"))
+    helpers = 4 * commands
     draw = random.Random(1).randrange
     parts = ["import trio_raft\n"]
     parts += [HELPER.format(number=each, other=draw(helpers)) for each in range(helpers)]
@@ -96,20 +100,22 @@ def start_seconds(checkout: Path, folder: Path, data: Path) -> float:
 
 def rows_of(name: str, source: str, baseline: Path, rounds: int) -> list[Row]:
     """Return the figures for the first start of a program, and for its restart."""
-    seconds: dict[tuple[str, Path], list[float]] = {}
+    seconds: dict[tuple[str, str], list[float]] = {}
+    sides = [("theirs", baseline), ("ours", CHECKOUT)]
     with tempfile.TemporaryDirectory() as top:
         folder = Path(top)
         (folder / "app.py").write_text(source)
         compileall.compile_dir(folder, quiet=1)
-        for number in range(rounds):
-            for checkout in (CHECKOUT, baseline) if number % 2 else (baseline, CHECKOUT):
+        for _ in range(rounds):
+            for side, checkout in sides:
                 for start in "first", "restart":
-                    seconds.setdefault((start, checkout), []).append(start_seconds(checkout, folder, folder / "data"))
+                    seconds.setdefault((start, side), []).append(start_seconds(checkout, folder, folder / "data"))
                 shutil.rmtree(folder / "data")
+            sides.reverse()
     rows: list[Row] = []
     for start in "first", "restart":
-        ours = seconds[start, CHECKOUT]
-        theirs = seconds[start, baseline]
+        ours = seconds[start, "ours"]
+        theirs = seconds[start, "theirs"]
         ratio = statistics.median(one / other for one, other in zip(ours, theirs, strict=True))
         times = {"ms": 1000 * statistics.median(ours), "baseline_ms": 1000 * statistics.median(theirs)}
         rows.append({"program": name, "start": start, **times, "ratio": ratio})
@@ -120,6 +126,8 @@ def main() -> None:
     """Read the arguments, measure, and print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--baseline", type=Path, required=True, metavar="CHECKOUT", help="another checkout")
+    parser.add_argument("--program", action="append", choices=PROGRAMS, help="may be repeated (default: all)")
+    parser.add_argument("--lines", type=count, default=10_000, metavar="N", help="of large (default: %(default)s)")
     parser.add_argument("--rounds", type=count, default=9, metavar="N", help="(default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="print the rows as one line of JSON")
     arguments = parser.parse_args()
@@ -128,8 +136,9 @@ def main() -> None:
         parser.error(f"{arguments.baseline} is no checkout of trio_raft")
     for checkout in CHECKOUT, baseline:
         compileall.compile_dir(checkout / "trio_raft", quiet=1)
-    programs = {"counter": COUNTER, "10,000 lines": large_program()}
-    table = [row for name, source in programs.items() for row in rows_of(name, source, baseline, arguments.rounds)]
+    sources = {"counter": COUNTER, "large": large_program(arguments.lines)}
+    names = arguments.program or PROGRAMS
+    table = [row for name in names for row in rows_of(name, sources[name], baseline, arguments.rounds)]
     if arguments.json:
         print(json.dumps(table))
     else:

@@ -49,6 +49,7 @@ from tests.processes.programs import COMPARE, TIMEOUT_SECONDS, run_program, star
 from tests.support.disk import SMALL_LOG
 from tests.support.extent import SOAK, extent
 from tests.support.patience import PATIENT
+from tests.support.warm_starts import TEMPLATE
 
 pytestmark = pytest.mark.processes
 
@@ -487,16 +488,17 @@ async def test_sqlite_start():
 
 
 @pytest.mark.soak
-async def test_class_start():
-    """Each program has its rows, with the times of both checkouts."""
-    ended = await run_program(BENCHMARKS / "class_start.py", f"--baseline={BENCHMARKS.parent}", "--rounds=1", "--json")
+@pytest.mark.parametrize("program", ["counter", "large"])
+async def test_class_start(program):
+    """Each start has its row, with the times of both checkouts."""
+    options = [f"--baseline={BENCHMARKS.parent}", f"--program={program}", "--lines=100", "--rounds=1", "--json"]
+    ended = await run_program(BENCHMARKS / "class_start.py", *options)
     assert ended.status == 0, ended
-    assert len(ended.last_json) == 4
+    assert [(row["program"], row["start"]) for row in ended.last_json] == [(program, "first"), (program, "restart")]
     assert all(min(row["ms"], row["baseline_ms"]) > 0 for row in ended.last_json)
 
 
 @pytest.mark.soak
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize(
     ("options", "migrations"),
     [
@@ -506,7 +508,8 @@ async def test_class_start():
 )
 async def test_sqlite_deploy(options, migrations):
     """Each deploy has its row, and no call fails.  A deploy starts three processes, so a baseline gets only one."""
-    ended = await run_program(BENCHMARKS / "sqlite_deploy.py", *options, "--megabytes=1", "--json")
+    with TEMPLATE.in_use():  # Also in make soak: most of the work would be a dozen imports, one after the other.
+        ended = await run_program(BENCHMARKS / "sqlite_deploy.py", *options, "--megabytes=1", "--json")
     assert ended.status == 0, ended
     assert [row["migration"] for row in ended.last_json] == migrations
     assert all(min(row["plain_s"], row["write_s"], row["read_s"]) > 0 for row in ended.last_json)

@@ -30,11 +30,11 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def run(directory, words):
+def run(directory, words, before=()):
     (directory / "program.py").write_text(PROGRAM)
     with open(os.devnull) as passed:
         done = subprocess.run(
-            [sys.executable, *words, "-x"],
+            [*before, sys.executable, *words, "-x"],
             input=b"line\n",
             capture_output=True,
             pass_fds=[number := passed.fileno()],
@@ -57,6 +57,13 @@ def test_fork_sees_what_a_new_interpreter_sees(tmp_path, words):
         warm = run(tmp_path, words)
     assert (cold.pop("is warm"), warm.pop("is warm")) == (False, True)
     assert warm == cold
+
+
+def test_fork_has_the_variable_of_env(tmp_path):
+    with TEMPLATE.in_use():
+        found = run(tmp_path, ["program.py"], before=["env", "WORD=a=b"])
+    assert found["is warm"]
+    assert "a=b" in found["program"]
 
 
 def test_another_version_gets_a_new_interpreter(tmp_path):

@@ -9,8 +9,8 @@ new interpreter in these ways:
 - Its nodes allocate their segments (``disk.py``), unless it has the variable ``FILLS_SEGMENTS``.
 - Its exit waits for threads and runs ``atexit``, but frees no objects.
 
-Only ``python SCRIPT``, ``python -m MODULE`` and the children of ``trio-raft worker`` start in this way, only on Linux,
-and not under ``make soak``.
+Only ``python SCRIPT``, ``python -m MODULE`` and the children of ``trio-raft worker`` start in this way, and only on
+Linux.  The command may begin with ``env NAME=VALUE``.  Under ``make soak``, ``warmly`` starts new interpreters.
 """
 
 import argparse
@@ -90,14 +90,16 @@ class Template:
 
     def _request_for(self, call):
         """None if the program needs a new interpreter."""
-        if call["shell"] or not isinstance(call["args"], list | tuple) or call["args"][0] != sys.executable:
+        if call["shell"] or not isinstance(call["args"], list | tuple):
             return None
-        words = [*map(os.fspath, call["args"][1:])]
+        assigned, (program, *words) = _split_env([*map(os.fspath, call["args"])])
+        if program != sys.executable:
+            return None
         is_keeper = words[:2] == ["-I", "-S"] and Path(words[2]).name == "keeper.py"
         is_safe_path = is_keeper or words[:1] == ["-P"]
         if is_safe_path:
             words = words[2:] if is_keeper else words[1:]
-        variables = {name: os.fspath(text) for name, text in (call["env"] or os.environ).items()}
+        variables = {name: os.fspath(text) for name, text in (call["env"] or os.environ).items()} | assigned
         directory = Path(call["cwd"] or ".").resolve()
         if not words or (words[0].startswith("-") and words[0] != "-m"):
             return None
@@ -158,6 +160,14 @@ class Template:
         self._connection.close()
         self._process.kill()
         self._process.wait()
+
+
+def _split_env(words):
+    """The variable that ``env NAME=VALUE`` sets before a command, if any, and the command."""
+    match words:
+        case ["env", assignment, *command] if command and "=" in assignment:
+            return dict([assignment.split("=", 1)]), command
+    return {}, words
 
 
 def _children():
