@@ -11,6 +11,7 @@ from functools import reduce
 from typing import Any, TypedDict
 from uuid import UUID
 
+import attrs
 import pytest
 
 from tests.support.extent import seeds
@@ -20,7 +21,7 @@ from trio_raft._calls.method_results import ResultCodec
 from trio_raft._values.plain import UNLIMITED, Budget, Exhausted
 from trio_raft._values.vocabulary import Vocabulary
 from trio_raft.store import StoreMachine, use_store
-from trio_raft.testing import ClusterSettings, check_machine
+from trio_raft.testing import SIMULATION_LIMITS, ClusterSettings, check_machine
 
 SETTINGS = ClusterSettings(max_clients=4)
 NAIVE = datetime.fromisoformat("2026-10-25 02:30")
@@ -137,9 +138,11 @@ both = pytest.mark.parametrize("kind", [InMemory, InDatabase])
 @both
 @pytest.mark.parametrize("seed", seeds(1, 20))
 async def test_drawn_values_arrive_unchanged_and_survive_restarts(raft_cluster, kind, seed):
+    # Long lists inside each other exceed the simulator's 16 KiB for a command.
+    limits = attrs.evolve(SIMULATION_LIMITS, max_command_bytes=1 << 20, max_frame_body=2 << 20, segment_bytes=4 << 20)
     rng = random.Random(seed)
     expected = []
-    async with raft_cluster(kind, SETTINGS) as cluster:
+    async with raft_cluster(kind, attrs.evolve(SETTINGS, limits=limits)) as cluster:
         leader = await cluster.wait_leader()
         async with cluster.open_client() as client:
             for number in range(40):
