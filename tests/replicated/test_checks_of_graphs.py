@@ -147,8 +147,19 @@ async def add_and_save(cluster, calls):
         await node.snapshot()
 
 
+@pytest.fixture
+def shorter_shapes(monkeypatch):
+    """Shorten the soak's shapes to just beyond the recursion limit.  A stage is two levels deep.
+
+    The simulator restores and compares each snapshot several times, so 100,000 links would take minutes.
+    """
+    monkeypatch.setitem(globals(), "LINKS", min(LINKS, 1100))
+    monkeypatch.setitem(globals(), "STAGES", min(STAGES, 550))
+
+
 @pytest.mark.soak
 @pytest.mark.slow
+@pytest.mark.usefixtures("shorter_shapes")
 async def test_the_simulator_accepts_all_shapes(raft_cluster):
     async with raft_cluster(Shapes) as cluster:
         await add_and_save(cluster, map(Shapes.add, extent([each for each in SHAPES if each != "chain"], SHAPES)))
@@ -157,6 +168,7 @@ async def test_the_simulator_accepts_all_shapes(raft_cluster):
         assert report.diverged == ()
 
 
+@pytest.mark.usefixtures("shorter_shapes")
 @pytest.mark.parametrize("shape", extent(["family", "order"], SHAPES))
 async def test_the_simulator_names_the_place_that_differs(raft_cluster, shape):
     with pytest.raises(InvariantViolation, match=SHAPES[shape][1]):
