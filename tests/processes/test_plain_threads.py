@@ -40,7 +40,7 @@ async def test_reads_keep_their_consistency_through_faults(tmp_path, machine, in
     ],
 )
 async def test_the_checks_catch_a_mutant(tmp_path, mutant, machine, finding):
-    faults = ["pauses of the leader", "pauses of the leader in a partition"]
+    faults = ["pauses of the leader", "long sleeps of the leader's event loop"]
     with pytest.raises(AssertionError, match=finding):
         await run_and_check(tmp_path, faults, machine, mutant=mutant)
 

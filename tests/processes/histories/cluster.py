@@ -186,7 +186,7 @@ class Cluster(plain.Cluster):
         return node_id in (FOUNDERS[0], CLIENTS[0]) or self._random.choice((False, True))
 
 
-FAULTS = plain.FAULTS | {
+FAULTS = plain.OUTER_FAULTS | {
     "kills of all, with lost replies": (Cluster.all_killed, "leader"),
     "one-way partitions from the leader": (Cluster.mute, "leader"),
     "one-way partitions from a follower": (Cluster.mute, "follower"),

@@ -65,8 +65,7 @@ class Cluster:
                 await self._recover()
         # On a busy machine, few reads find the event loop asleep.
         await self._until(lambda: all(self.reads.values()), "a read of each kind")
-        for _, channel in self._children.values():
-            await channel.send({})
+        await self._tell(IDS)
         await self._until(lambda: len(self.said["receipts"]) == len(IDS), "the final receipts")
 
     def _leader(self):
@@ -115,6 +114,22 @@ class Cluster:
             async with self.paused(victim):
                 yield
             await self._go_on_without(victim, writes=WRITES_BETWEEN_FAULTS)
+
+    @asynccontextmanager
+    async def overslept(self, _victim):
+        """The event loop of whoever has a lease first stays asleep, while its threads go on."""
+        earlier = len(self.said["asleep"])
+        await self._tell(IDS, oversleep=True)
+        await self._until(lambda: self.said["asleep"][earlier:], "a leader that sleeps")
+        sleeper = self.said["asleep"][earlier]["member"]
+        await self._tell({*IDS} - {sleeper}, oversleep=False)
+        yield
+        await self._tell([sleeper], oversleep=False)
+
+    async def _tell(self, members, **order):
+        for each in members:
+            _, channel = self._children[each]
+            await channel.send(order)
 
     # ------------------------------------------------------------------------------------ waits
 
@@ -177,7 +192,7 @@ class Cluster:
             self._changed.unpark_all()
 
 
-FAULTS = {
+OUTER_FAULTS = {
     "kills of the leader": (Cluster.killed, "leader"),
     "kills of a follower": (Cluster.killed, "follower"),
     "pauses of the leader": (Cluster.paused, "leader"),
@@ -186,6 +201,9 @@ FAULTS = {
     "partitions of a follower": (Cluster.cut_off, "follower"),
     "pauses of the leader in a partition": (Cluster.paused_and_cut_off, "leader"),
 }
+"""Those that need no help of the child."""
+
+FAULTS = OUTER_FAULTS | {"long sleeps of the leader's event loop": (Cluster.overslept, "leader")}
 
 
 async def run_cluster(directory, seconds, random, faults=FAULTS, **options):

@@ -1,7 +1,8 @@
 """A child process: one node of ``trio_raft.sync``, whose threads write and read in every way.
 
 It prints one JSON object for each call and event.  Its times are those of the monotonic clock, which the processes of
-a machine share.  A line on its standard input stops the threads, and the end of that input closes the node.
+a machine share.  Each line on its standard input is an order for ``Oversleeper``, until ``{}`` stops the threads.  The
+end of that input closes the node.
 
 House rule: a write is reported before it begins, so that a kill cannot hide it.
 """
@@ -16,13 +17,17 @@ import sys
 import threading
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
+
+import trio
 
 import trio_raft
 import trio_raft.sync
 from tests.processes.plain_threads.mutants import MUTANTS
 from trio_raft import NoLeader, NotLeader, OutcomeUnknown, ProposalDropped, command, query
+from trio_raft._server.requests.in_caller import READS_BESIDE_WRITES
 
 THREADS = 16
 
@@ -164,7 +169,10 @@ def main(process, machine, members, listen, directory, inline_writes, mutant):
         threads = [threading.Thread(target=caller.run, args=[stop], daemon=True) for caller in callers]
         for thread in threads:
             thread.start()
-        if sys.stdin.readline():
+        oversleeper = Oversleeper(node, kind)
+        while (line := sys.stdin.readline()) and (order := json.loads(line)):
+            oversleeper.obey(**order)
+        if line:
             stop.set()
             for thread in threads:
                 thread.join()
@@ -220,17 +228,60 @@ class Caller:
         way = self.random.choice(WAYS)
         with suppress(NoLeader, NotLeader, TimeoutError):
             began = time.monotonic()
-            length, last, count, thread = self.look(way, consistency=consistency, timeout=timeout)
-            ended = time.monotonic()
-            kind = f"{consistency} {way}{HERE if thread == threading.get_ident() else ''}"
-            seen = {"length": length, "last": last, "count": count}
-            say("read", consistency=consistency, kind=kind, began=began, ended=ended, **seen)
+            report_read(consistency, way, began, *self.look(way, consistency=consistency, timeout=timeout))
 
     def look(self, way, **options):
         if way == "read":
             return self.node.read(self.kind.look, **options)
         queries = {"query": self.kind.ask, "quick query": self.kind.ask_quickly, "slow query": self.kind.ask_slowly}
         return self.node.query(queries[way](), **options)
+
+
+class Oversleeper(trio.abc.Instrument):
+    """On an order, keeps a leader's event loop asleep, and makes a lease read just before it wakes up.
+
+    The loop cannot step down meanwhile, so only the end of the lease refuses that read.
+    """
+
+    def __init__(self, node, kind):
+        self.node = node
+        self.kind = kind
+        self.reader = ThreadPoolExecutor(1)
+        self.may_wake = threading.Event()
+
+    def obey(self, oversleep):
+        if oversleep:
+            self.may_wake = threading.Event()
+            # Trio calls it after the node's own instrument, which tells the threads that the loop sleeps.
+            self.node._caller.bridge.pinger.soon(lambda: trio.lowlevel.add_instrument(self))
+        else:
+            self.may_wake.set()
+
+    def before_io_wait(self, timeout):
+        may_wake = self.may_wake
+        if may_wake.is_set():
+            trio.lowlevel.remove_instrument(self)
+        elif timeout > 0 and self.node.role == "leader" and self.serves_reads():
+            say("asleep")
+            may_wake.wait()
+            self.reader.submit(self.read).result()
+
+    def serves_reads(self):
+        """Whether threads can make any number of lease reads during this sleep."""
+        return all(self.reader.submit(self.read).result() for _ in range(READS_BESIDE_WRITES + 1))
+
+    def read(self):
+        """Try a lease read in this thread.  ``Node.read`` would wait for the event loop if that is refused."""
+        began = time.monotonic()
+        if found := self.node._caller.read_here(self.kind.look, "lease", None):
+            report_read("lease", "read", began, *found[0])
+        return bool(found)
+
+
+def report_read(consistency, way, began, length, last, count, thread):
+    ended = time.monotonic()
+    kind = f"{consistency} {way}{HERE if thread == threading.get_ident() else ''}"
+    say("read", consistency=consistency, kind=kind, began=began, ended=ended, length=length, last=last, count=count)
 
 
 def receipts_of(node, kind):
