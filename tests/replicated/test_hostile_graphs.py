@@ -76,6 +76,10 @@ HOSTILE = {
     "a plain class of an imported module": (leaf("random.Random", 1), "does not know"),
     "an unknown sentinel": (leaf("(sentinel)", b""), "does not know"),
     "a mark that is no text": ([*root(), [*kind("list"), 5], collections(1, 1, [[]])], "a name is no text"),
+    "a constant whose name is no text": (
+        [kind(ROOT, Form.RECORD, ["anything"]), [BLOCK, 0, [0], [], [False], [[[1], b"", [1], [[1, 5]]]], []]],
+        "a name is no text",
+    ),
     "codes of another length": (
         [kind(ROOT, Form.RECORD, ["anything"]), [BLOCK, 0, [0], [], [False], [[[1], b"", [1, 1], [[1, "A"]]]], []]],
         "malformed",
