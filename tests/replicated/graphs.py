@@ -320,8 +320,12 @@ def assert_same_graph(one, other):
     """In value, type, order and identity."""
     twins = {}
     backwards = {}
+    compared = set()
     pairs = [(vars(one), vars(other))]
     for expected, actual in pairs:
+        if (id(expected), id(actual)) in compared:  # A long text may be in each item.
+            continue
+        compared.add((id(expected), id(actual)))
         assert type(expected) is type(actual)
         if is_leaf(expected):
             assert text_of(expected) == text_of(actual)

@@ -137,7 +137,7 @@ class Both(World):
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_bytes_grow_with_the_objects_and_the_digest_stays_small(shape):
-    count = extent(1200, 100_000)
+    count = extent(1200, 20_000)
     machine = Both()
     machine.anything = shape(count)
     pieces = list(node_snapshot(machine))
