@@ -58,6 +58,7 @@ def remove_database(config):
 async def serve(config, code, *quantities):
     """Start the code, place these orders, and return the totals of all orders."""
     async with trio_raft.open_node(config, code(file_of(config))) as node:
+        await node.wait_leader()  # On a busy disk, a first start may take longer than a call waits.
         for quantity in quantities:
             await node.propose(code.order(quantity))
         return await node.query(code.totals())
@@ -182,6 +183,7 @@ async def test_the_earlier_database_starts_after_a_first_start_was_refused(confi
 
 async def test_the_earlier_class_starts_after_a_first_start_was_refused(config):
     async with trio_raft.open_node(config, OLD()) as node:
+        await node.wait_leader()
         await node.propose(OLD.pay(10))
     config = recovered(config)
     for file in config.data_directory.glob("closing*"):
@@ -220,6 +222,7 @@ class Ledger(trio_raft.StateMachine[int, None]):
 
 async def test_a_machine_written_by_hand_is_told_that_its_storage_has_the_new_result(config):
     async with trio_raft.open_node(config, Ledger({}, limit=10)) as node:
+        await node.wait_leader()
         await node.propose(7)
     rows = {}
     with pytest.raises(trio_raft.StateMachineError) as caught:
