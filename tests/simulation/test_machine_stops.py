@@ -388,6 +388,16 @@ def test_endless_sql_in_a_database():
     assert re.search(r"apply\(\) did not return.*\n.*in count: self.db.execute", str(failure))
 
 
+def test_a_watch_whose_exit_was_interrupted_raises_nothing_in_the_collector():
+    """SQL's interruption ends the call, so the signal that follows it may arrive before the watch has resumed."""
+    dog = watchdog.Watchdog(1)
+    watch = dog.watching(None, None)
+    watch.__enter__()
+    dog.stuck = object()
+    watch.gen.close()
+    assert dog._watched is None
+
+
 @pytest.mark.real_clock
 def test_a_command_that_uses_up_its_budget():
     """A node only rejects it, but all writes wait for that."""
